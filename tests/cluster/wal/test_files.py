@@ -1,4 +1,4 @@
-"""The contract of Files, as the disk of this machine keeps it."""
+"""The contract of Files, on the local disk."""
 
 import os
 
@@ -13,8 +13,7 @@ def files():
     return LocalFiles()
 
 
-def test_what_is_written_is_read(files, tmp_path):
-    """At any place, and what lies behind the end is not there."""
+def test_file_reads_return_what_was_written_at_any_offset(files, tmp_path):
     file = files.open(tmp_path / "a", create=True)
     file.write(0, b"hello")
     file.write(5, b" world")
@@ -28,8 +27,7 @@ def test_what_is_written_is_read(files, tmp_path):
     again.close()
 
 
-def test_a_file_is_made_anew_where_that_is_asked_for(files, tmp_path):
-    """Otherwise it has to be there."""
+def test_open_truncates_with_create_and_needs_an_existing_file_without(files, tmp_path):
     with pytest.raises(FileNotFoundError):
         files.open(tmp_path / "a")
     for _ in range(2):
@@ -39,8 +37,7 @@ def test_a_file_is_made_anew_where_that_is_asked_for(files, tmp_path):
         file.close()
 
 
-def test_names(files, tmp_path):
-    """Directories and files come, change their names, and go."""
+def test_local_files_can_be_created_renamed_listed_and_removed(files, tmp_path):
     folder = tmp_path / "folder"
     with pytest.raises(FileNotFoundError):
         files.make_directory(folder / "inner")
@@ -65,8 +62,7 @@ def test_names(files, tmp_path):
     assert files.names(folder) == []
 
 
-def test_a_lock_keeps_others_out(files, tmp_path):
-    """Until it is released."""
+def test_file_lock_is_exclusive_until_released(files, tmp_path):
     lock = files.lock(tmp_path / "lock")
     assert lock.held()
     with pytest.raises(BlockingIOError):
@@ -76,8 +72,8 @@ def test_a_lock_keeps_others_out(files, tmp_path):
 
 
 @pytest.mark.parametrize("replaced", [False, True])
-def test_a_lock_whose_file_is_gone_is_not_held(files, tmp_path, replaced):
-    """It keeps nobody out any more: who comes now makes, and locks, a new file of that name."""
+def test_lock_is_not_held_after_its_file_is_deleted(files, tmp_path, replaced):
+    """Another process could create and lock a new file of that name."""
     lock = files.lock(tmp_path / "lock")
     files.remove(tmp_path / "lock")
     other = files.lock(tmp_path / "lock") if replaced else None
@@ -88,8 +84,7 @@ def test_a_lock_whose_file_is_gone_is_not_held(files, tmp_path, replaced):
         other.release()
 
 
-def test_a_short_write_is_finished(tmp_path, monkeypatch):
-    """The system may take fewer bytes than it was given."""
+def test_short_pwrite_is_continued_until_all_bytes_are_written(tmp_path, monkeypatch):
     whole = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda descriptor, data, offset: whole(descriptor, data[:3], offset))
     file = LocalFiles().open(tmp_path / "a", create=True)

@@ -75,7 +75,7 @@ async def test_another_programs_file_with_a_known_name_is_refused(tmp_path, star
 
 
 @every_store
-async def test_harmless_files_leave_a_folder_new_and_other_files_do_not_hide_its_data(tmp_path, start):
+async def test_store_opens_beside_harmless_files_and_leaves_them_untouched(tmp_path, start):
     for name in ("lost+found", "empty"):
         (tmp_path / name).mkdir()
     harmless = [tmp_path / name for name in (".DS_Store", ".gitkeep", "Thumbs.db", "lost+found/#12")]
@@ -106,7 +106,7 @@ async def test_another_manifest_version_is_refused_before_other_files_are_read(t
 
 
 @pytest.mark.parametrize(("start", "log"), [(transactions, "votes"), (node, "raft")], ids=["transactions", "node"])
-async def test_a_newer_log_in_a_folder_is_refused(tmp_path, start, log):
+async def test_data_folder_with_a_log_of_a_newer_format_is_rejected(tmp_path, start, log):
     await start(tmp_path)
     rewrite_manifest(tmp_path / log / "manifest", b'"format": 1', b'"format": 2')
     await assert_refused(start, tmp_path, "newer format")
@@ -150,7 +150,7 @@ async def test_records_of_an_unreleased_version_are_refused(tmp_path):
         (votes, "18dab76", "raft"),
     ],
 )
-async def test_a_path_at_the_wrong_level_is_refused(tmp_path, start, release, name):
+async def test_data_path_at_the_wrong_directory_level_is_rejected(tmp_path, start, release, name):
     await assert_refused(start, unpack(release, tmp_path) / name, "not recognised")
 
 

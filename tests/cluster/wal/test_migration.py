@@ -51,7 +51,7 @@ def kept(folder):
 
 @STORES
 @pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.slow)])
-def test_two_crashes_in_a_row_lose_nothing(old, tmp_path, part, read, stride):
+def test_two_crashes_during_a_migration_lose_no_data(old, tmp_path, part, read, stride):
     expected, originals, steps = migrated(old / part, read, tmp_path / "whole")
     for at in range(0, len(steps), stride):
         folder = shutil.copytree(old / part, tmp_path / str(at))
@@ -66,7 +66,7 @@ def test_two_crashes_in_a_row_lose_nothing(old, tmp_path, part, read, stride):
 @STORES
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
-def test_sigkill_at_every_step_loses_nothing(old, tmp_path, part, read):
+def test_sigkill_at_any_migration_step_loses_no_data(old, tmp_path, part, read):
     expected, originals, steps = migrated(old / part, read, tmp_path / "whole")
     command = [sys.executable, "-m", "support.crashing_files", read.__name__, old / part, tmp_path / "killed"]
     subprocess.run(command, cwd=Path(__file__).parents[2], check=True, timeout=3 * HANG)
@@ -77,7 +77,7 @@ def test_sigkill_at_every_step_loses_nothing(old, tmp_path, part, read):
 
 
 @STORES
-def test_each_state_is_durable_before_the_next_one_starts(old, tmp_path, part, read):
+def test_each_migration_phase_is_synced_before_the_next_starts(old, tmp_path, part, read):
     """A power failure may undo whatever is not synced."""
     unsynced, states = set(), 0
     for operation, *paths in migrated(old / part, read, tmp_path / "whole")[2]:
@@ -110,7 +110,7 @@ def test_a_migration_that_fails_on_a_full_disk_continues_at_the_next_start(old, 
 # --- the originals -------------------------------------------------------------------------------
 
 
-def test_raft_originals_are_kept_and_not_read_again(old):
+def test_migration_keeps_the_original_raft_files_and_does_not_reread_them(old):
     folder = old / "segments"
     before = contents(folder)
     with closing(DurableStorage(folder, files=UNSYNCED)) as storage:
@@ -121,7 +121,7 @@ def test_raft_originals_are_kept_and_not_read_again(old):
     assert (hard_state, entries[-1]) == (HardState(4), Entry(4, 28))
 
 
-def test_kept_databases_open_with_their_content(old, tmp_path):
+def test_databases_kept_by_a_migration_can_be_migrated_again(old, tmp_path):
     expected = read_votes(old / "tx")
     assert read_votes(shutil.copytree(old / "tx/votes/format-1", tmp_path / "again")) == expected
 
@@ -151,7 +151,7 @@ def flip(path):
         ("state", Path.unlink, "current term is lower"),
     ],
 )
-def test_damaged_raft_originals_are_left_unchanged_even_with_replace_damaged(old, name, spoil, reason):
+def test_corrupt_format_1_raft_files_are_untouched_even_with_replace_damaged(old, name, spoil, reason):
     folder = old / "segments"
     spoil(folder / name)
     before = contents(folder)
@@ -175,7 +175,7 @@ def test_infinities_of_format_1_are_applied_and_restored(old):
     assert dict(restored.values) == {"k": float("-inf")}
 
 
-def test_a_command_that_would_be_skipped_stops_the_migration(old):
+def test_undecodable_raft_command_stops_the_migration(old):
     """Format 1 could store JSON of a depth that no node decodes any more."""
     append_command(old / "segments", b"[" * 200 + b"]" * 200)
     with pytest.raises(StorageError, match="entry 28 cannot be read"):
@@ -241,7 +241,7 @@ def test_a_raft_folder_that_was_reported_as_damaged_is_migrated(old, tmp_path):
     assert read_raft(old / "segments") == expected
 
 
-def test_an_empty_vote_log_beside_the_database_is_filled(old, tmp_path):
+def test_votes_are_migrated_into_an_existing_empty_vote_log(old, tmp_path):
     expected = migrated(old / "tx", read_votes, tmp_path / "whole")[0]
     read_votes(tmp_path / "empty")
     shutil.copytree(tmp_path / "empty/votes", old / "tx/votes")
@@ -269,7 +269,7 @@ def test_a_lost_manifest_does_not_bring_format_1_back(old, tmp_path):
         read_raft(tmp_path / "raft")
 
 
-def test_old_decisions_are_added_to_newer_ones(tmp_path, old):
+def test_migration_merges_old_decisions_into_an_existing_log(tmp_path, old):
     old_decisions = read_decisions(shutil.copytree(old / "tx", tmp_path / "whole"))
     with closing(DiskLog(tmp_path / "new", files=UNSYNCED)) as log:
         log_id = log.load().log_id
@@ -284,7 +284,7 @@ def test_old_decisions_are_added_to_newer_ones(tmp_path, old):
 
 
 @pytest.mark.parametrize("names", [("decisions.db", "votes.db"), ("n1.decisions", "n1.votes")])
-def test_the_sqlite_classes_migrate_and_continue_their_files(old, tmp_path, names):
+def test_deprecated_sqlite_log_classes_migrate_their_files_and_keep_working(old, tmp_path, names):
     whole = shutil.copytree(old / "tx", tmp_path / "whole")
     decisions, votes = read_decisions(whole), read_votes(whole)
     for usual, name in zip(("decisions.db", "votes.db"), names, strict=True):

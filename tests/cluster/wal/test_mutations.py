@@ -21,41 +21,43 @@ LOG = load_tests(Path(__file__).with_name("test_record_log.py"))
 
 
 def order(tmp_path, copies):
-    LOG.test_everything_is_synced_before_something_is_built_on_it(tmp_path)
+    LOG.test_wal_syncs_each_file_before_anything_depends_on_it(tmp_path)
 
 
 def flips(tmp_path, copies):
-    LOG.test_a_flipped_bit_is_refused(tmp_path / "marked", copies, True, LOG.BATCHES[2])
-    LOG.test_a_flipped_bit_is_refused(tmp_path / "sparse", copies, False, [bytes(600) + b"\x01" + bytes(1500)])
+    LOG.test_flipped_bit_in_a_segment_is_detected(tmp_path / "marked", copies, True, LOG.BATCHES[2])
+    LOG.test_flipped_bit_in_a_segment_is_detected(
+        tmp_path / "sparse", copies, False, [bytes(600) + b"\x01" + bytes(1500)]
+    )
 
 
 def torn(tmp_path, copies):
-    LOG.test_a_torn_write_is_cut_at_every_byte(tmp_path / "short", copies, [b"x"], False)
-    LOG.test_a_torn_write_is_cut_at_every_byte(tmp_path / "zeros", copies, [b"x"], True)
+    LOG.test_write_torn_at_any_byte_is_truncated_on_recovery(tmp_path / "short", copies, [b"x"], False)
+    LOG.test_write_torn_at_any_byte_is_truncated_on_recovery(tmp_path / "zeros", copies, [b"x"], True)
 
 
 def sectors(tmp_path, copies):
-    LOG.test_a_write_whose_sectors_arrived_in_any_order_is_cut(tmp_path, copies)
+    LOG.test_unacknowledged_write_with_a_missing_sector_is_truncated(tmp_path, copies)
 
 
 def missing(tmp_path, copies):
-    LOG.test_a_missing_file_is_refused(tmp_path, copies)
+    LOG.test_missing_wal_file_is_detected(tmp_path, copies)
 
 
 def truncated(tmp_path, copies):
-    LOG.test_a_truncated_file_is_refused(tmp_path, copies)
+    LOG.test_truncated_wal_file_is_detected(tmp_path, copies)
 
 
 def old(tmp_path, copies):
-    LOG.test_an_old_copy_of_a_file_is_refused(tmp_path, copies)
+    LOG.test_stale_copy_of_a_wal_file_is_detected(tmp_path, copies)
 
 
 def old_manifest(tmp_path, copies):
-    LOG.test_the_manifest_of_before_a_checkpoint_is_refused(tmp_path)
+    LOG.test_manifest_from_before_a_checkpoint_is_rejected(tmp_path)
 
 
 def compaction(tmp_path, copies):
-    LOG.test_a_full_segment_is_followed_by_another_and_removed_once_covered(tmp_path)
+    LOG.test_full_segments_roll_over_and_are_deleted_after_a_checkpoint(tmp_path)
 
 
 MUTANTS = {
@@ -93,8 +95,7 @@ def copies(tmp_path):
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_each_bug_is_noticed(monkeypatch, tmp_path, copies, name):
-    """With the bug the named check fails; it passes without."""
+def test_wal_tests_detect_each_injected_bug(monkeypatch, tmp_path, copies, name):
     monkeypatch.setattr("orbit_net._cluster.wal.files._DATA_SYNC", lambda descriptor: None)
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     check, *bug = MUTANTS[name]

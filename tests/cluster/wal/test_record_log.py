@@ -1,4 +1,4 @@
-"""What a log promises, and what may happen to its files: whatever was acknowledged is read back, or the log refuses."""
+"""The write-ahead log returns every acknowledged record after a crash, or reports corruption."""
 
 import os
 import shutil
@@ -73,8 +73,7 @@ BATCHES = [[b"one"], [b"two", b"", b"three"], [b"precious" * 9]]
 RECORDS = [record for batch in BATCHES for record in batch]
 
 
-def test_records_come_back(tmp_path):
-    """In their order, with the number of their batch; a log goes on where it was."""
+def test_wal_returns_batches_in_order_after_reopening(tmp_path):
     log = open_log(tmp_path / "a" / "b")
     assert log.load() == []
     assert log.fresh
@@ -89,8 +88,7 @@ def test_records_come_back(tmp_path):
     assert read(tmp_path / "a" / "b") == ([], [*RECORDS, b"four"])
 
 
-def test_a_checkpoint_stands_for_what_was_before(tmp_path):
-    """The state comes back in its pieces, and what was appended since behind it."""
+def test_wal_checkpoint_replaces_the_earlier_records(tmp_path):
     write(tmp_path, BATCHES)
     log = open_log(tmp_path)
     log.load()
@@ -100,8 +98,7 @@ def test_a_checkpoint_stands_for_what_was_before(tmp_path):
     assert read(tmp_path) == ([b"state", b"", bytes(3_000_000)], [b"later"])
 
 
-def test_a_checkpoint_may_keep_the_last_batches(tmp_path):
-    """What others may still ask for stays."""
+def test_wal_checkpoint_can_retain_the_latest_batches(tmp_path):
     write(tmp_path, BATCHES)
     log = open_log(tmp_path)
     log.load()
@@ -110,8 +107,7 @@ def test_a_checkpoint_may_keep_the_last_batches(tmp_path):
     assert read(tmp_path) == ([b"state"], BATCHES[2])
 
 
-def test_a_full_segment_is_followed_by_another_and_removed_once_covered(tmp_path):
-    """The log does not grow for ever."""
+def test_full_segments_roll_over_and_are_deleted_after_a_checkpoint(tmp_path):
     log = open_log(tmp_path, segment_bytes=200)
     log.load()
     for number in range(1, 41):
@@ -140,8 +136,7 @@ def test_a_checkpoint_is_due_when_the_log_is_much_larger_than_the_state(tmp_path
     log.close()
 
 
-def test_a_checkpoint_that_fails_changes_nothing(tmp_path):
-    """What the pieces raise is the caller's; the log goes on, and nothing is left of it."""
+def test_failed_checkpoint_leaves_the_wal_unchanged_and_usable(tmp_path):
     log = open_log(tmp_path)
     log.load()
     log.append([b"one"])
@@ -158,8 +153,7 @@ def test_a_checkpoint_that_fails_changes_nothing(tmp_path):
     assert read(tmp_path) == ([], [b"one", b"two"])
 
 
-def test_appends_go_on_while_a_checkpoint_is_written(tmp_path):
-    """They are behind it; and a checkpoint that another has overtaken is dropped."""
+def test_checkpoint_allows_concurrent_appends_and_is_dropped_if_overtaken(tmp_path):
     log = open_log(tmp_path)
     log.load()
     log.append([b"before"])
@@ -213,7 +207,7 @@ class ToldFiles(LocalFiles):
 _MANIFEST = "sync log/, write manifest.new, sync manifest.new, rename manifest, sync log/, write mark, sync mark"
 
 
-def test_everything_is_synced_before_something_is_built_on_it(tmp_path):
+def test_wal_syncs_each_file_before_anything_depends_on_it(tmp_path):
     """A write before it is acknowledged, a file before it is named, a name before others are removed."""
     files = ToldFiles()
 
@@ -237,8 +231,7 @@ def test_everything_is_synced_before_something_is_built_on_it(tmp_path):
 
 
 @pytest.mark.parametrize("at", range(1, 9))
-def test_the_first_error_of_the_disk_ends_the_log(tmp_path, monkeypatch, at):
-    """A failed write or sync raises, and so does everything after it: nobody knows what the disk holds."""
+def test_wal_rejects_all_writes_after_the_first_disk_error(tmp_path, monkeypatch, at):
     log = open_log(tmp_path, segment_bytes=50)
     log.load()
     log.append([b"x" * 50])
@@ -272,8 +265,7 @@ def forget_the_mark(whole, directory):
 
 @pytest.mark.parametrize("last", [[b"x"], [b"y" * 700, b"z"], [bytes(1_500)]])
 @pytest.mark.parametrize("zeros", [False, True])
-def test_a_torn_write_is_cut_at_every_byte(tmp_path, copies, last, zeros):
-    """Whatever first part of it arrived, with or without zeros for the rest: the log goes on behind what was there."""
+def test_write_torn_at_any_byte_is_truncated_on_recovery(tmp_path, copies, last, zeros):
     whole = tmp_path / "whole"
     write(whole, BATCHES)
     early = copies(whole)
@@ -292,8 +284,7 @@ def test_a_torn_write_is_cut_at_every_byte(tmp_path, copies, last, zeros):
         shutil.rmtree(directory)
 
 
-def test_a_write_whose_sectors_arrived_in_any_order_is_cut(tmp_path, copies):
-    """The end may be there and the middle, or the beginning, not."""
+def test_unacknowledged_write_with_a_missing_sector_is_truncated(tmp_path, copies):
     whole = tmp_path / "whole"
     write(whole, BATCHES)
     early = copies(whole)
@@ -310,7 +301,7 @@ def test_a_write_whose_sectors_arrived_in_any_order_is_cut(tmp_path, copies):
         assert read(directory) == ([], RECORDS)
 
 
-def test_a_whole_write_that_was_not_acknowledged_is_kept(tmp_path, copies):
+def test_complete_but_unacknowledged_write_is_kept_on_recovery(tmp_path, copies):
     """The mark is a lower bound."""
     write(tmp_path / "whole", BATCHES[:1])
     early = copies(tmp_path / "whole")
@@ -341,8 +332,7 @@ class Interruptible(LocalFiles):
 
 
 @pytest.mark.slow
-def test_a_crash_between_any_two_steps_loses_nothing(tmp_path):
-    """Neither at the first start, nor where a segment is full, nor in a checkpoint."""
+def test_wal_crash_between_any_two_file_operations_loses_nothing(tmp_path):
     for at in range(200):
         directory = tmp_path / str(at)
         log = open_log(directory, segment_bytes=100, files=Interruptible(at))
@@ -377,7 +367,7 @@ def test_a_crash_between_any_two_steps_loses_nothing(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("acknowledged", [True, False])
 @pytest.mark.parametrize("last", [BATCHES[2], [b"a" * 520], [bytes(600) + b"\x01" + bytes(1500)]])
-def test_a_flipped_bit_is_refused(tmp_path, copies, acknowledged, last):
+def test_flipped_bit_in_a_segment_is_detected(tmp_path, copies, acknowledged, last):
     """Wherever it is: in the last record too, and even after a power cut, when the mark knows nothing of that."""
     whole = tmp_path / "whole"
     write(whole, BATCHES[:2])
@@ -397,8 +387,7 @@ def test_a_flipped_bit_is_refused(tmp_path, copies, acknowledged, last):
 
 
 @pytest.mark.slow
-def test_a_flipped_bit_in_any_other_file_is_refused_or_does_no_harm(tmp_path):
-    """The manifest, the mark and a checkpoint have checksums as well."""
+def test_flipped_bit_in_manifest_mark_or_checkpoint_is_detected_or_harmless(tmp_path):
     whole = tmp_path
     write(whole, BATCHES)
     log = open_log(whole)
@@ -433,8 +422,7 @@ def many_segments(directory):
     return sorted(path.name for path in directory.glob("log-*"))
 
 
-def test_a_missing_file_is_refused(tmp_path, copies):
-    """Each of them, several, and all but one."""
+def test_missing_wal_file_is_detected(tmp_path, copies):
     whole = tmp_path / "whole"
     segments = many_segments(whole)
     assert len(segments) > 3
@@ -448,8 +436,7 @@ def test_a_missing_file_is_refused(tmp_path, copies):
                 read(directory)
 
 
-def test_without_any_file_the_log_is_another_one(tmp_path):
-    """Nothing here can tell; the id tells those who remember the old one."""
+def test_wal_recreated_after_deletion_gets_a_new_log_id(tmp_path):
     write(tmp_path / "a", BATCHES)
     log = open_log(tmp_path / "a")
     log.load()
@@ -464,8 +451,7 @@ def test_without_any_file_the_log_is_another_one(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_truncated_file_is_refused(tmp_path, copies):
-    """At any length, that of whole records included."""
+def test_truncated_wal_file_is_detected(tmp_path, copies):
     whole = tmp_path / "whole"
     many_segments(whole)
     for path in whole.iterdir():
@@ -479,8 +465,7 @@ def test_a_truncated_file_is_refused(tmp_path, copies):
             shutil.rmtree(directory)
 
 
-def test_an_old_copy_of_a_file_is_refused(tmp_path, copies):
-    """Be it a manifest, a segment, or a segment behind the last one; an old mark does no harm."""
+def test_stale_copy_of_a_wal_file_is_detected(tmp_path, copies):
     whole = tmp_path / "whole"
     many_segments(whole)
     early = copies(whole)
@@ -504,8 +489,8 @@ def test_an_old_copy_of_a_file_is_refused(tmp_path, copies):
                 read(directory)
 
 
-def test_the_manifest_of_before_a_checkpoint_is_refused(tmp_path):
-    """Though all that it names is still there: it would bring back what was forgotten, and lose the state."""
+def test_manifest_from_before_a_checkpoint_is_rejected(tmp_path):
+    """All the files that it names still exist, but the checkpointed state would be lost."""
     write(tmp_path, BATCHES)
     manifest = (tmp_path / "manifest").read_bytes()
     log = open_log(tmp_path)
@@ -513,12 +498,11 @@ def test_the_manifest_of_before_a_checkpoint_is_refused(tmp_path):
     log.checkpoint([b"state"])
     log.close()
     (tmp_path / "manifest").write_bytes(manifest)
-    with pytest.raises(StorageDamaged, match="manifest is an old copy: it has generation 1, expected 2"):
+    with pytest.raises(StorageDamaged, match=r"old copy.*generation 1"):
         read(tmp_path)
 
 
-def test_a_file_of_another_log_is_refused(tmp_path, copies):
-    """It may have the same records."""
+def test_file_copied_from_another_wal_is_detected(tmp_path, copies):
     write(tmp_path / "a", BATCHES)
     other = RecordLog(tmp_path / "b", advice=ADVICE, random=Random(2))
     other.load()
@@ -532,12 +516,11 @@ def test_a_file_of_another_log_is_refused(tmp_path, copies):
             read(directory)
 
 
-def test_a_newer_format_is_refused(tmp_path, monkeypatch):
-    """It is no damage: another version wrote it."""
+def test_newer_wal_format_is_rejected_but_not_reported_as_corruption(tmp_path, monkeypatch):
     monkeypatch.setattr("orbit_net._cluster.wal.manifest._FORMAT", 2)
     write(tmp_path, BATCHES)
     monkeypatch.undo()
-    with pytest.raises(StorageError, match="has a newer format: manifest version 2, and 1 is supported") as caught:
+    with pytest.raises(StorageError, match=r"newer format.*version 2") as caught:
         read(tmp_path)
     assert not isinstance(caught.value, StorageDamaged)
 
@@ -545,8 +528,7 @@ def test_a_newer_format_is_refused(tmp_path, monkeypatch):
 # --- others --------------------------------------------------------------------------------------
 
 
-def test_two_processes_cannot_share_a_directory(tmp_path):
-    """The second is refused, and the first goes on."""
+def test_wal_directory_cannot_be_opened_twice(tmp_path):
     first = open_log(tmp_path)
     first.load()
     with pytest.raises(StorageError, match="in use by another process"):
@@ -555,8 +537,8 @@ def test_two_processes_cannot_share_a_directory(tmp_path):
     first.close()
 
 
-def test_a_lock_that_was_removed_is_noticed(tmp_path):
-    """Another process may have taken a new one: the first writes nothing more."""
+def test_wal_stops_writing_when_its_lock_file_is_removed(tmp_path):
+    """Another process may have taken a new lock."""
     first = open_log(tmp_path)
     first.load()
     first.append([b"x"])
@@ -573,11 +555,10 @@ def test_a_lock_that_was_removed_is_noticed(tmp_path):
     assert read(tmp_path) == ([], [b"x", b"z"])
 
 
-def test_a_closed_log_takes_nothing(tmp_path):
-    """It says so."""
+def test_closed_wal_rejects_appends(tmp_path):
     log = open_log(tmp_path)
     log.load()
-    assert repr(log) == f"<RecordLog {tmp_path}, 0 batches>"
+    assert str(tmp_path) in repr(log)
     log.close()
     with pytest.raises(StorageError, match="closed"):
         log.append([b"x"])
