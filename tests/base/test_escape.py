@@ -1,4 +1,4 @@
-"""Text of others is made fit for a log and a terminal, and stays what it is where it was fit."""
+"""Escaping of control characters for logs and terminals."""
 
 import sys
 import unicodedata
@@ -24,8 +24,7 @@ def _acts(character):
 
 
 @pytest.mark.slow
-def test_every_character_there_is():
-    """Controls, separators of lines, marks of direction and half characters are escaped; what can be read stays."""
+def test_every_control_character_is_escaped_and_every_printable_one_is_kept():
     for character in map(chr, range(sys.maxunicode + 1)):
         if _acts(character):
             assert printable(character).isprintable()
@@ -48,13 +47,11 @@ def test_every_character_there_is():
         r"a \n b \x1b",
     ],
 )
-def test_what_people_write(text):
-    """No language loses its blanks and joiners, and what looks like an escape is none."""
+def test_text_in_any_script_is_not_escaped(text):
     assert printable(text) == text
 
 
-def test_doing_it_twice():
-    """What is printable is not escaped once more: a text may pass several places that see to it."""
+def test_escaping_is_idempotent():
     assert printable(EVIL) == HARMLESS
     assert printable(HARMLESS) is HARMLESS
     assert printable(EVIL, "\r\n").startswith("a\r\nERROR forged\\x1b")
@@ -75,22 +72,18 @@ def test_doing_it_twice():
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_errors(error):
-    """``str`` and ``repr`` of every error can be printed."""
+def test_str_and_repr_of_errors_escape_control_characters(error):
     assert "forged" in str(error)
     assert str(error).isprintable()
     assert repr(error).isprintable()
 
 
-def test_a_program_gets_the_words():
-    """What a peer has said is left as it came where a program reads it."""
+def test_error_attributes_keep_the_peers_text_unescaped():
     assert RpcError(Status.UNKNOWN, EVIL).message == EVIL
     assert InvocationFailed(EVIL).reason == EVIL
 
 
-def test_what_a_user_gave():
-    """An object whose repr is not printable is shown all the same."""
-
+def test_unprintable_repr_of_a_user_value_is_escaped():
     class Rude:
         def __repr__(self):
             return EVIL

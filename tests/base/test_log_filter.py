@@ -1,16 +1,30 @@
-"""What peers and users say neither begins a line of the log nor acts on the terminal; secrets are not in it."""
+"""The log filter, which escapes control characters and redacts credentials, and log injection by peers."""
 
 import ast
 import io
 import logging
 import traceback
+from contextlib import AsyncExitStack
 
+import anyio
 import pytest
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.filter import LOGGERS, PrintableRecords
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.errors import InvocationFailed, OrbitError, RpcError
+from orbit_net.interceptors import CallLogging
+from orbit_net.messaging import ActorNode
+from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
+from orbit_net.server import Server, ServerSettings
+from orbit_net.testing import ChannelFor, MemoryNetwork
+from support.cluster import FAST, Ledger
+from support.echo import Echo, EchoStub, RawCodec
 from support.layout import WRITTEN, tree_of
+from support.rawpeer import message, raw_client, request_headers
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.anyio]
 
 EVIL = "a\r\nERROR forged\x1b[2J\u2028"
 HARMLESS = r"a\r\nERROR forged\x1b[2J\u2028"
@@ -28,28 +42,25 @@ def logged():
     logger.removeHandler(handler)
 
 
-def test_the_message(logged):
-    """Whether a value is text, or becomes it; what was printable is left as the program wrote it."""
+def test_log_filter_escapes_control_characters_in_arguments(logged):
     text, logger = logged
     logger.warning("%s %r %s", EVIL, EVIL, ValueError(EVIL))
     assert text() == f"WARNING {HARMLESS} {EVIL!r} {HARMLESS}\n"
 
 
-def test_a_clean_record_is_not_touched(caplog):
+def test_log_filter_leaves_a_clean_record_unchanged(caplog):
     """Collectors group records by their template."""
     logging.getLogger("orbit_net.net").warning("%s of %d", "one", 2)
     [record] = caplog.records
     assert (record.msg, record.args, record.exc_text) == ("%s of %d", ("one", 2), None)
 
 
-def test_extra_fields(caplog):
-    """Formats may show them."""
+def test_log_filter_escapes_extra_fields(caplog):
     logging.getLogger("orbit_net.net").warning("x", extra={"peer": EVIL, "term": 3})
     assert (caplog.records[0].peer, caplog.records[0].term) == (HARMLESS, 3)
 
 
-def test_secrets(logged, caplog):
-    """Credentials are in no message, field or traceback, whatever handler there is."""
+def test_log_filter_redacts_credentials_in_message_fields_and_traceback(logged, caplog):
     text, logger = logged
     try:
         raise ValueError("https://ada:pa@ss@db/x refused Bearer eyJhbGci.x")
@@ -83,8 +94,7 @@ def _raise(kind):
 
 
 @pytest.mark.parametrize("kind", ["error", "cause", "context", "group", "note"])
-def test_tracebacks(logged, kind):
-    """An exception's own lines are there to be read, each indented; nothing in them acts."""
+def test_exception_text_cannot_forge_a_log_line_in_a_traceback(logged, kind):
     text, logger = logged
     try:
         _raise(kind)
@@ -106,9 +116,7 @@ def test_an_ordinary_traceback_is_left_to_the_formatter(caplog):
     assert caplog.records[0].exc_text is None or "fine" in caplog.records[0].exc_text
 
 
-def test_exceptions_without_a_text(logged):
-    """One that cannot be printed is told of as Python does."""
-
+def test_log_filter_tolerates_an_exception_whose_str_fails(logged):
     class Mute(Exception):
         def __str__(self):
             raise RuntimeError("no")
@@ -122,8 +130,7 @@ def test_exceptions_without_a_text(logged):
     assert "\nERROR forged" not in text()
 
 
-def test_a_record_that_cannot_be_formatted():
-    """The filter leaves it to the handler, which tells of it; the code that logs goes on."""
+def test_log_filter_passes_an_unformattable_record_to_the_handler():
     record = logging.LogRecord("orbit_net.net", logging.INFO, "", 1, "%d", ("x",), None)
     assert PrintableRecords().filter(record)
     with pytest.raises(TypeError):
@@ -144,11 +151,115 @@ def test_every_logger_has_the_filter():
         assert [type(one) for one in logging.getLogger(name).filters].count(PrintableRecords) == 1
 
 
-def test_the_cost_is_that_of_a_failure():
-    """A chain that leads back to itself has an end."""
+def test_log_filter_terminates_on_a_cyclic_exception_chain():
     first, second = ValueError("first\n"), ValueError("second")
     first.__context__, second.__cause__ = second, first
     record = logging.LogRecord("x", logging.INFO, "", 1, "x", (), (ValueError, first, None))
     assert PrintableRecords().filter(record)
     assert "second" in record.exc_text
     assert traceback.format_exception(first)
+
+
+FORGED = "a\r\n2026-01-01 CRITICAL forged\x1b[2J\x9b1m\x07\x7f\x85\u2028\u202eb"
+
+
+@pytest.fixture
+def log():
+    """Give what a file or a terminal would have of the whole log, a line each."""
+    stream = io.StringIO(newline="")
+    handler = logging.StreamHandler(stream)
+    form = "%(levelname)s %(name)s %(message)s %(peer)s %(actor)s"
+    handler.setFormatter(logging.Formatter(form, defaults={"peer": "", "actor": ""}))
+    root = logging.getLogger()
+    before = root.level
+    root.addHandler(handler)
+    root.setLevel(logging.DEBUG)
+    yield stream.getvalue
+    root.removeHandler(handler)
+    root.setLevel(before)
+
+
+def check(text, *, told=True):
+    """Check that ``FORGED`` is in a log, as a part of lines that can be printed."""
+    lines = text.split("\n")
+    assert [line for line in lines if not line.isprintable()] == []
+    assert [line for line in lines if line.startswith("2026-01-01 CRITICAL")] == []
+    assert not told or "CRITICAL forged" in text
+
+
+async def test_status_message_and_handler_exception_cannot_forge_log_lines(log):
+    class Rude(Echo):
+        async def unary(self, request):
+            raise GRPCError(Status.UNKNOWN, FORGED)
+
+        async def sum(self, requests):
+            raise ValueError(FORGED)
+
+    options = {"interceptors": [CallLogging()], "server_interceptors": [CallLogging()]}
+    async with ChannelFor([Rude()], RawCodec(), **options) as channel:
+        with pytest.raises(RpcError) as caught:
+            await EchoStub(channel).unary(b"")
+        assert caught.value.message == FORGED
+        assert str(caught.value).isprintable()
+        check(log())
+        with pytest.raises(RpcError):
+            await EchoStub(channel).sum([b""])
+        assert "Traceback" in log()
+        check(log())
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"path": f"/test.Echo/{FORGED}"},
+        {"path": "/test.Echo/\x1b[2J"},
+        {"x_note": FORGED},
+        {"user_agent": "\x1b[2J"},
+        {"grpc_timeout": "\x1b[2J"},
+        {"grpc_encoding": "\x1b[2J"},
+        {"authority": "\x1b[2J"},
+    ],
+)
+async def test_request_headers_cannot_forge_log_lines(log, fields):
+    async with raw_client(interceptors=[CallLogging()]) as (_, peer):
+        await peer.send(peer.headers(1, request_headers(**fields)), peer.data(1, message(b"x"), end=True))
+        await peer.read()
+    check(log(), told=False)
+
+
+async def test_unknown_method_path_cannot_forge_lines_in_a_users_logger(log):
+    order = [CallLogging(logging.getLogger("mine"))]
+    async with raw_client(settings=ServerSettings(hide_methods=True), interceptors=order) as (_, peer):
+        path = f"/{FORGED}".replace("\r\n", "")
+        await peer.send(peer.headers(1, request_headers(path)), peer.data(1, message(b"x"), end=True))
+        await peer.response(1)
+    check(log())
+
+
+async def test_node_and_actor_names_cannot_forge_log_lines(log):
+    names = [NodeId(f"{name}{FORGED}") for name in "ab"]
+    infos = [NodeInfo(name, name.key[0], 1, NodeCapabilities((FORGED,))) for name in names]
+    async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
+        wires = MemoryNetwork(tasks)
+        nodes = []
+        for info in infos:
+            node = ActorNode(info.id, StaticNodeResolver(infos, local=info.id), settings=FAST, connector=wires.connect)
+            node.register(Ledger, name=FORGED)
+            server = await stack.enter_async_context(Server([node.service]))
+            wires.serve(info.target, server.serve_stream)
+            nodes.append(await stack.enter_async_context(node))
+        for number in range(8):
+            actor = nodes[0].ref(FORGED, f"{number}{FORGED}")
+            assert await actor.invoke("add", 1) == 1
+            for method in ("crash", FORGED):
+                with pytest.raises(InvocationFailed) as caught:
+                    await actor.invoke(method)
+                assert str(caught.value).isprintable()
+        wires.down.update(info.target for info in infos)
+        await wires.cut()
+        with pytest.raises(OrbitError) as lost:
+            for number in range(8):
+                await nodes[0].ref(FORGED, f"{number}{FORGED}", timeout=0.1).invoke("add", 1)
+        assert str(lost.value).isprintable()
+        await wires.close()
+    check(log())

@@ -1,4 +1,4 @@
-"""A dictionary that forgets."""
+"""The size-bounded dict."""
 
 import pytest
 
@@ -7,8 +7,7 @@ from orbit_net._base.lru import BoundedDict
 pytestmark = pytest.mark.once
 
 
-def test_the_oldest_is_forgotten():
-    """It is the one that was set first; to set a key again makes it the youngest."""
+def test_bounded_dict_evicts_the_least_recently_written_key():
     recent = BoundedDict(3)
     for key in "abcad":
         recent[key] = key.upper()

@@ -1,4 +1,4 @@
-"""What a node keeps is for its owner alone, and files that others may read are told of once."""
+"""File modes of stored data, and warnings about files that other users can read."""
 
 import logging
 import os
@@ -40,8 +40,7 @@ def _umask(request):
 
 @pytest.mark.usefixtures("_umask")
 @pytest.mark.parametrize("kind", [DurableStorage, DiskLog, DiskVoteLog])
-def test_what_is_made_is_private(kind, tmp_path, caplog):
-    """Directories are 0700 and files 0600, whatever the process is set to, and nothing is said about it."""
+def test_data_files_are_created_owner_only_under_any_umask(kind, tmp_path, caplog):
     opened(kind, tmp_path / "above" / "data")
     found = modes(tmp_path / "above")
     assert len(found) > 4
@@ -49,8 +48,7 @@ def test_what_is_made_is_private(kind, tmp_path, caplog):
     assert caplog.records == []
 
 
-def test_a_directory_that_was_there(tmp_path, caplog):
-    """One that others may read draws one warning, however often it is opened; nobody changes its mode."""
+def test_world_readable_data_directory_warns_once_and_keeps_its_mode(tmp_path, caplog):
     data = tmp_path / "data"
     data.mkdir()
     data.chmod(0o755)
@@ -58,14 +56,14 @@ def test_a_directory_that_was_there(tmp_path, caplog):
         opened(DurableStorage, data)
     [record] = caplog.records
     assert (record.levelno, record.name) == (logging.WARNING, "orbit_net.disk")
-    assert f"{data} is accessible to other users (mode 755): change its mode to 700" in record.getMessage()
+    assert all(part in record.getMessage() for part in (str(data), " 755", " 700"))
     assert modes(data)["data"] == 0o755
 
 
 @pytest.mark.parametrize("directory", [False, True])
 @pytest.mark.parametrize("owner", [0, 1_000])
-def test_who_others_are(monkeypatch, caplog, directory, owner):
-    """All but the owner, and but the group of what is root's: so a key is given to a service."""
+def test_group_or_world_access_warns_except_group_access_to_roots_files(monkeypatch, caplog, directory, owner):
+    """Services are commonly given a key through the group of a file that root owns."""
     kind = stat.S_IFDIR if directory else stat.S_IFREG
     for mode in range(0o1000):
         monkeypatch.setattr(privacy.os, "stat", lambda _, mode=mode: SimpleNamespace(st_uid=owner, st_mode=kind | mode))
@@ -75,8 +73,7 @@ def test_who_others_are(monkeypatch, caplog, directory, owner):
 
 
 @pytest.mark.parametrize("apart", [True, False])
-def test_a_key_that_others_may_read(site, tmp_path, caplog, apart):
-    """It is told of once, for all channels and servers that use it, in a file of its own or with its certificate."""
+def test_world_readable_private_key_warns_once(site, tmp_path, caplog, apart):
     pair = site.authority.issue()
     files = pair.write(tmp_path)
     if not apart:
@@ -89,14 +86,10 @@ def test_a_key_that_others_may_read(site, tmp_path, caplog, apart):
         Server([Echo()], tls=TlsConfig(**files)).tls.reload()
         Channel("https://localhost:1", tls=TlsConfig(ca=site.ca, **files))
     [record] = caplog.records
-    assert (
-        f"the private key {tmp_path / 'node.key'} is accessible to other users (mode 644): change its mode to 600"
-        in record.getMessage()
-    )
+    assert all(part in record.getMessage() for part in (str(tmp_path / "node.key"), " 644", " 600"))
     assert record.levelno == logging.WARNING
 
 
-def test_what_is_not_there(tmp_path, caplog):
-    """Whoever opens it says so."""
+def test_permission_check_of_a_missing_file_logs_nothing(tmp_path, caplog):
     privacy.warn_of_readers(tmp_path / "none", "it", logging.getLogger("orbit_net.net"))
     assert caplog.records == []

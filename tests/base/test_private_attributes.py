@@ -38,7 +38,7 @@ def relies_on(*names):
 
 
 @relies_on("_get_running_loop", "_set_running_loop", "_enter_task", "_leave_task")
-def test_asyncio_thread_state():
+def test_asyncio_private_api_can_swap_the_running_loop_and_task():
     """_base/aio/backend.py: detects the loop in callbacks, and swaps it between greenlets."""
 
     async def main():
@@ -56,7 +56,7 @@ def test_asyncio_thread_state():
 
 
 @relies_on("_callbacks")
-def test_asyncio_future_callbacks():
+def test_resume_now_runs_the_awaiting_task_before_the_next_callback():
     """_base/aio/backend.py: resumes the task that awaits a future from a callback, without another iteration."""
     from orbit_net._base.aio.backend import resume_now
 
@@ -74,7 +74,7 @@ def test_asyncio_future_callbacks():
 
 
 @relies_on("_limbo")
-def test_threads_that_are_starting():
+def test_thread_can_detect_that_it_is_still_starting():
     """_rpc/sync/threads.py: a finalizer can find out that its thread's starter is still waiting."""
     from orbit_net._rpc.sync.threads import is_starting
 
@@ -95,18 +95,18 @@ def test_threads_that_are_starting():
 
 
 @relies_on("_field_defaults")
-def test_named_tuple_defaults():
+def test_named_tuple_exposes_its_field_defaults():
     """_cluster/actors/durable/classes.py: documented, in spite of its underscore."""
     assert namedtuple("Point", "x y", defaults=[1])._field_defaults == {"y": 1}
 
 
-def test_asyncio_runner_frame():
+def test_asyncio_runner_run_has_a_local_variable_named_coro():
     """_base/aio/backend.py: finds the main task in the local variable ``coro`` of ``Runner.run``."""
     assert "coro" in asyncio.Runner.run.__code__.co_varnames
 
 
 @relies_on("_is_coroutine")
-def test_coroutine_mark():
+def test_private_asyncio_marker_makes_a_function_a_coroutine_function():
     """_base/aio/backend.py: marks stub methods on Python 3.11, which has no public function for it."""
 
     def function():
@@ -118,7 +118,7 @@ def test_coroutine_mark():
 
 
 @relies_on("_selector", "_clock_resolution")
-def test_asyncio_selector_loop():
+def test_asyncio_loop_exposes_its_selector_and_clock_resolution():
     """testing/clock.py: virtual time replaces the selector's wait and the loop's timer tolerance."""
     loop = asyncio.SelectorEventLoop()
     try:
@@ -129,7 +129,7 @@ def test_asyncio_selector_loop():
 
 
 @relies_on("_cancel_status", "_runner")
-def test_trio_task():
+def test_trio_task_exposes_its_cancel_status_and_clock():
     """_base/aio/backend.py identifies the innermost cancel scope; testing/clock.py replaces the clock."""
     import trio
 
@@ -146,7 +146,7 @@ def test_trio_task():
 
 @relies_on("_at_fork_reinit")
 @pytest.mark.parametrize("make", [threading.Lock, threading.RLock])
-def test_lock_reset(make):
+def test_at_fork_reinit_releases_a_held_lock(make):
     """_base/fork.py and telemetry/multiprocess.py: free a lock in a forked child."""
     lock = make()
     lock.acquire()
@@ -156,15 +156,15 @@ def test_lock_reset(make):
 
 
 @relies_on("_register_atexit", "_getframe", "_exit")
-def test_interpreter_hooks():
+def test_interpreter_has_private_atexit_exit_and_getframe_hooks():
     """_rpc/sync/loop_thread.py starts its thread before exit; _base/deprecation.py finds the caller's frame."""
     assert callable(threading._register_atexit)
     assert callable(os._exit)
-    assert sys._getframe().f_code.co_name == "test_interpreter_hooks"
+    assert sys._getframe().f_code.co_name.startswith("test_interpreter_")
 
 
 @relies_on("_actions")
-def test_argparse_actions():
+def test_argparse_parser_exposes_its_actions():
     """_tools/cli/plain.py: lists the options of a command."""
     parser = argparse.ArgumentParser(add_help=False)
     action = parser.add_argument("--flag")
@@ -172,7 +172,7 @@ def test_argparse_actions():
 
 
 @relies_on("_value_", "_missing_")
-def test_enum_hooks():
+def test_enums_expose_the_value_and_missing_hooks():
     """Hot paths read a member's value directly; _rpc/codec/runtime.py makes members for unknown numbers."""
 
     class Colour(betterproto2.Enum):
@@ -183,7 +183,7 @@ def test_enum_hooks():
 
 
 @relies_on("_unknown_fields")
-def test_betterproto2_unknown_fields():
+def test_betterproto2_unknown_fields_can_be_read_and_replaced():
     """_rpc/codec and _cluster/keyspace/watch_stream.py: read and write a message's unknown fields."""
     message = ErrorInfo.parse(b"\x78\x01")
     assert message._unknown_fields == b"\x78\x01"
@@ -192,7 +192,7 @@ def test_betterproto2_unknown_fields():
 
 
 @relies_on("_unary_stream", "_stream_unary", "_stream_stream")
-def test_betterproto2_stub_methods():
+def test_betterproto2_streaming_stub_methods_take_the_route_first():
     """_rpc/client/betterproto_compat.py: wraps the streaming methods of betterproto2's stub base class."""
     from betterproto2.grpclib import ServiceStub
 
@@ -202,8 +202,7 @@ def test_betterproto2_stub_methods():
 
 @relies_on("_listeners", "_DispatchServerEvents", "_DispatchChannelEvents")
 @pytest.mark.parametrize("name", ["_DispatchServerEvents", "_DispatchChannelEvents"])
-def test_grpclib_listeners(name):
-    """Servers and channels skip event dispatch while this mapping is empty."""
+def test_grpclib_listener_mapping_is_empty_until_a_listener_is_added(name):
     dispatch = getattr(grpclib.events, name)()
     listeners = dispatch._listeners
     assert not listeners
@@ -212,12 +211,12 @@ def test_grpclib_listeners(name):
 
 
 @relies_on("_get_default_ssl_context")
-def test_grpclib_default_tls_context():
+def test_grpclib_default_tls_context_accepts_verify_paths():
     """grpclib/client.py: builds the context for ``ssl=True`` as grpclib's channel does."""
     assert "verify_paths" in inspect.signature(grpclib.client.Channel._get_default_ssl_context).parameters
 
 
-def test_hpack_tables():
+def test_hpack_encoder_accepts_a_replaced_dynamic_table():
     """_rpc/http2/hpack.py: replaces the dynamic table's deque, and edits the pending table size updates."""
     encoder = hpack.Encoder()
     entries = encoder.header_table.dynamic_entries = TableEntries()
@@ -227,13 +226,13 @@ def test_hpack_tables():
 
 
 @relies_on("_raw_socket")
-def test_anyio_socket_provider():
+def test_anyio_socket_stream_has_an_abstract_raw_socket_property():
     """_rpc/transport/socket_stream.py: implements this property to get anyio's socket attributes."""
     assert anyio.abc.SocketStream._raw_socket.__isabstractmethod__
 
 
 @relies_on("_test_decode_cert")
-def test_ssl_parses_a_certificate_file(tmp_path):
+def test_private_ssl_certificate_decoder_rejects_a_file_that_is_not_pem(tmp_path):
     """grpcio/_server_credentials.py: reads the host names of a server's certificates, to choose one by SNI."""
     path = tmp_path / "invalid.pem"
     path.write_text("no certificate")
@@ -242,7 +241,7 @@ def test_ssl_parses_a_certificate_file(tmp_path):
 
 
 @relies_on("_must_rewrite")
-def test_pytest_rewrite_marks(pytestconfig):
+def test_pytest_exposes_the_modules_marked_for_assertion_rewriting(pytestconfig):
     """testing/pytest.py: reads which modules pytest has marked for assertion rewriting."""
     if pytestconfig.getoption("assertmode") == "plain":
         pytest.skip("not applicable: assertions are not rewritten in this run")
@@ -251,7 +250,7 @@ def test_pytest_rewrite_marks(pytestconfig):
 
 @relies_on("_multiprocess")
 @pytest.mark.once
-def test_prometheus_multiprocess_flag():
+def test_prometheus_value_classes_expose_the_multiprocess_flag():
     """telemetry/multiprocess.py: detects prometheus_client's multiprocess mode."""
     from prometheus_client import values
 
@@ -261,8 +260,7 @@ def test_prometheus_multiprocess_flag():
 
 @pytest.mark.once
 @pytest.mark.slow
-def test_no_other_private_name_is_used():
-    """A private name that the package reads or imports, but does not define, needs a probe above."""
+def test_every_private_name_used_from_another_library_has_a_probe():
     used, defined = set(), {"_replace", "_asdict", "_fields", "_make"}  # the public API of named tuples
     defined |= {"_SubParsersAction", "_Decompress"}  # only in annotations, which mypy checks
     root = Path(orbit_net.__file__).parent

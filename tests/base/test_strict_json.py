@@ -1,4 +1,4 @@
-"""What is read and written as JSON is JSON to everybody, and as deep as everybody reads it."""
+"""Strict JSON: finite numbers and limited depth."""
 
 import ast
 import json
@@ -45,14 +45,12 @@ SHAPES = [arrays, objects, mixed]
 
 @pytest.mark.slow
 @given(VALUES)
-def test_values_come_back(value):
-    """All that JSON has is read as it was written, from text and from bytes."""
+def test_json_values_round_trip_through_text_and_bytes(value):
     text = write_json(value)
     assert json.loads(text) == read_json(text) == read_json(text.encode()) == value
 
 
-def test_what_contains_itself_is_refused():
-    """It has no end, and the error is that of everything too deep."""
+def test_self_referential_value_is_rejected_as_too_deep_for_json():
     endless = []
     endless.append(endless)
     with pytest.raises(ValueError, match="deep"):
@@ -62,8 +60,7 @@ def test_what_contains_itself_is_refused():
 
 @pytest.mark.slow
 @given(st.text(alphabet='[]{}",:0123456789.eE+-aNIntfuls \\') | st.text() | st.binary())
-def test_whatever_comes(text):
-    """There is a value that Python reads as well, or a ValueError."""
+def test_any_input_parses_as_in_stdlib_json_or_raises_value_error(text):
     try:
         value = read_json(text)
     except ValueError:
@@ -72,8 +69,7 @@ def test_whatever_comes(text):
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_how_deep(shape):
-    """The limit is exact, whatever the shape, on both ways and in bytes."""
+def test_json_nested_more_than_127_levels_is_rejected(shape):
     text = shape(DEPTH)
     value = read_json(text)
     assert json.loads(write_json(value)) == value
@@ -84,17 +80,14 @@ def test_how_deep(shape):
         write_json([value])
 
 
-def test_it_does_not_depend_on_the_caller():
-    """A caller that is itself deep down has the same answer."""
-
+def test_json_at_the_depth_limit_parses_from_a_deep_call_stack():
     def call(depth):
         return call(depth - 1) if depth else read_json(arrays(DEPTH))
 
     assert call(sys.getrecursionlimit() - 500)
 
 
-def test_brackets_that_nest_nothing():
-    """Those in text, and those beside each other, are not counted."""
+def test_brackets_in_strings_and_siblings_do_not_count_as_json_depth():
     for value in (["[{" * 1_000], [[] for _ in range(1_000)], [{"a": []}] * 1_000, "[" * 1_000):
         assert read_json(write_json(value)) == value
 
@@ -102,22 +95,19 @@ def test_brackets_that_nest_nothing():
 @pytest.mark.parametrize(
     "text", ["NaN", "Infinity", "-Infinity", "1e999", "-1e999", '[{"a":1E+400}]', "9" * 400 + ".5"]
 )
-def test_no_number(text):
-    """NaN and infinities are refused, and so is what would be read as one."""
+def test_reading_json_rejects_nan_infinity_and_overflow(text):
     assert not math.isfinite(json.loads(text) if text[0] != "[" else math.inf)
     with pytest.raises(ValueError, match=r"not a valid JSON number|out of range"):
         read_json(text)
 
 
 @pytest.mark.parametrize("value", [math.nan, math.inf, [-math.inf], {"a": (math.nan,)}, {math.nan: 1}])
-def test_no_number_is_written(value):
-    """Nor is it sent."""
+def test_writing_json_rejects_nan_and_infinity(value):
     with pytest.raises(ValueError, match="not JSON compliant"):
         write_json(value)
 
 
-def test_containers_of_other_kinds():
-    """Whatever is written as an array or an object counts as one."""
+def test_tuples_and_dict_subclasses_count_towards_json_depth():
     value = ()
     for _ in range(DEPTH):
         value = OrderedDict(a=(value,))
@@ -143,14 +133,13 @@ ACTOR = AddressableReference("Account", StringKey("1"))
         pytest.param(ConfigurationError, lambda: TransactionOperation("1", ACTOR, "x", NESTED), id="operation"),
     ],
 )
-def test_every_reader_says_so(error, read):
-    """Deep JSON is an error of the kind that broken JSON is, from wherever it comes."""
+def test_each_json_consumer_rejects_deep_nesting_with_its_own_error_class(error, read):
     with pytest.raises(error):
         read()
 
 
 @pytest.mark.slow
-def test_nobody_reads_it_otherwise():
+def test_only_three_modules_call_the_stdlib_json_parser():
     """One function reads JSON, except for ProtoJSON, which has rules of its own for duplicate keys and for -0, and
     for hand-edited state, in which a duplicate key or a number that a float would round is an error.
     """

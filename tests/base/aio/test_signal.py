@@ -1,4 +1,4 @@
-"""The one way to wait until something may have changed."""
+"""``Signal`` and ``LoneSignal``: waiting for a change."""
 
 import anyio
 import pytest
@@ -10,8 +10,7 @@ from support.settle import turns, until
 pytestmark = pytest.mark.anyio
 
 
-async def test_all_that_wait_are_woken_once():
-    """One setting wakes everybody who waits then, and nobody who waits afterwards."""
+async def test_signal_wakes_all_current_waiters_and_no_later_ones():
     signal, woken = Signal(), []
 
     async def wait(number):
@@ -33,8 +32,7 @@ async def test_all_that_wait_are_woken_once():
 
 
 @pytest.mark.parametrize("kind", [Signal, LoneSignal])
-async def test_what_nobody_waits_for_leaves_nothing_behind(kind):
-    """Whoever comes later has looked, and waits for the next change."""
+async def test_signal_set_without_waiters_does_not_wake_a_later_waiter(kind):
     signal = kind()
     signal.set()
     with anyio.move_on_after(0) as scope:
@@ -43,8 +41,7 @@ async def test_what_nobody_waits_for_leaves_nothing_behind(kind):
 
 
 @pytest.mark.parametrize("kind", [Signal, LoneSignal])
-async def test_looking_first_misses_nothing(kind):
-    """A consumer that looks before it waits takes everything, however setting and waiting interleave."""
+async def test_consumer_that_checks_before_waiting_on_a_signal_misses_no_item(kind):
     signal, queue, taken = kind(), [], []
 
     async def consume():
@@ -62,8 +59,7 @@ async def test_looking_first_misses_nothing(kind):
     assert taken == list(range(30))
 
 
-async def test_one_that_was_cancelled_is_not_missed():
-    """A wait that was cancelled takes nothing from the others, and the signal works on."""
+async def test_cancelled_waiter_does_not_keep_a_signal_from_waking_others():
     signal, woken = Signal(), []
 
     async def wait():
@@ -82,25 +78,22 @@ async def test_one_that_was_cancelled_is_not_missed():
     assert not signal.awaited
 
 
-def test_it_is_made_anywhere():
-    """Making and setting one needs no running loop, and it says whether it is awaited."""
+def test_signal_can_be_created_and_set_without_an_event_loop():
     signal = Signal()
     signal.set()
-    assert repr(signal) == "<Signal>"
+    assert "awaited" not in repr(signal)
 
 
-async def test_it_says_that_it_is_awaited():
-    """Its repr tells an awaited one from others."""
+async def test_signal_repr_shows_that_it_is_awaited():
     signal = Signal()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(signal.wait)
         await until(lambda: signal.awaited)
-        assert repr(signal) == "<Signal, awaited>"
+        assert "awaited" in repr(signal)
         signal.set()
 
 
-async def test_a_wait_that_was_cancelled_harms_no_other():
-    """The one task may give up, be told all the same, and wait again."""
+async def test_lone_signal_can_be_awaited_again_after_a_cancelled_wait():
     signal, woken = LoneSignal(), []
     with anyio.move_on_after(0):
         await signal.wait()

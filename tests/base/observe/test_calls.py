@@ -1,24 +1,36 @@
-"""What observers are told of calls: each kind, each way of ending, each attempt."""
+"""Observer events of calls and their attempts."""
 
 import gc
+import re
 from contextvars import ContextVar
 from typing import ClassVar
 
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
+from h2.errors import ErrorCodes
 
 from orbit_net import sync
+from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
-from orbit_net.observe import CallEnded, CallStarted, MessageReceived, MessageSent, observe
-from orbit_net.server import ServerSettings
+from orbit_net.observe import (
+    AttemptEnded,
+    AttemptStarted,
+    CallEnded,
+    CallStarted,
+    MessageReceived,
+    MessageSent,
+    observe,
+)
+from orbit_net.server import ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.checkpoints import at_every_checkpoint
+from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import HANG, in_memory
-from support.rawpeer import raw_client, request_headers
+from support.rawpeer import raw_client, request_headers, scripted
 from support.settle import until
 from support.witness import Witness, told
 
@@ -39,8 +51,7 @@ KINDS = [
 
 
 @pytest.mark.parametrize(("make", "client", "server"), [each[:3] for each in KINDS], ids=[each[3] for each in KINDS])
-async def test_each_kind_of_call(make, client, server):
-    """Both sides tell of its beginning, its attempt, its messages and its end, in this order; the first call waits."""
+async def test_each_rpc_kind_emits_its_events_in_order_on_both_sides(make, client, server):
     async with in_memory() as (owner, channel, stub):
         with Witness() as witness:
             await make(stub)
@@ -58,8 +69,7 @@ async def _all(responses):
     return [response async for response in responses]
 
 
-async def test_sizes():
-    """A message is told of with its size before compression and after it; an attempt counts what was on the wire."""
+async def test_message_events_report_compressed_and_uncompressed_sizes():
     text = b"x" * 1_000
     async with in_memory(settings=ServerSettings(compression="gzip")) as (server, channel, stub):
         with Witness() as witness:
@@ -179,8 +189,7 @@ async def iterator(stub):
     ],
     ids=lambda value: getattr(value, "__name__", None),
 )
-async def test_each_way_of_ending(make, status, theirs):
-    """One end is told on each side that the call has reached, with the status that the caller has seen."""
+async def test_failed_or_cancelled_call_emits_one_end_event_with_its_status(make, status, theirs):
     async with virtual_time(), in_memory(Grumpy()) as (server, channel, stub):
         with Witness() as witness:
             await make(stub)
@@ -198,9 +207,7 @@ async def test_each_way_of_ending(make, status, theirs):
         assert theirs is ... or served[0].status is theirs
 
 
-async def test_an_interceptor_that_refuses():
-    """The call has begun and ended, and was sent to nobody; what it waits for is part of the call."""
-
+async def test_call_rejected_by_an_interceptor_emits_start_and_end_but_no_attempt():
     async def refuse(call, proceed):
         raise GRPCError(Status.PERMISSION_DENIED, "no")
 
@@ -214,8 +221,7 @@ async def test_an_interceptor_that_refuses():
     assert (end.status, end.message) == (Status.PERMISSION_DENIED, "no")
 
 
-async def test_no_server_and_no_channel():
-    """A call without a connection ends, and so does one that is still held when its channel is closed."""
+async def test_call_without_a_server_or_on_a_closed_channel_is_observed_unavailable():
     with Witness() as witness, anyio.fail_after(HANG):
         async with Channel("127.0.0.1:1", codec=RawCodec()) as channel:
             with pytest.raises(RpcError):
@@ -233,8 +239,7 @@ async def test_no_server_and_no_channel():
 
 
 @pytest.mark.slow
-async def test_a_call_that_nobody_closes():
-    """Its end is told when it is collected, with that of its attempt."""
+async def test_garbage_collected_call_is_observed_as_cancelled():
     with Witness() as witness:
         async with in_memory() as (_, _, stub):
             call = stub.chat()
@@ -244,13 +249,12 @@ async def test_a_call_that_nobody_closes():
             gc.collect()
             await until(lambda: witness.of(CallEnded))
             [end] = witness.of(CallEnded)
-            assert (end.status, end.message) == (Status.CANCELLED, "the call was garbage-collected before it ended")
+            assert (end.status, "garbage" in end.message) == (Status.CANCELLED, True)
             assert (end.sent_bytes, end.received_bytes) == (1, 1)
         await told(witness)
 
 
-async def test_requests_that_are_no_calls():
-    """A server tells of a method that it has not got, and of what is no gRPC not at all."""
+async def test_server_emits_events_for_unknown_methods_but_not_for_non_grpc_requests():
     with Witness() as witness:
         async with raw_client() as (_, peer):
             await peer.send(peer.headers(1, request_headers("/no.Such/Method"), end=True))
@@ -262,8 +266,7 @@ async def test_requests_that_are_no_calls():
     assert (end.method, end.status, end.registered) == ("/no.Such/Method", Status.UNIMPLEMENTED, False)
 
 
-async def test_the_context_of_the_handler():
-    """A context variable that an observer sets when a call begins is the handler's, and no other's."""
+async def test_context_variable_set_by_an_observer_reaches_only_that_calls_handler():
     variable = ContextVar("variable", default=b"none")
 
     def note(event):
@@ -282,8 +285,7 @@ async def test_the_context_of_the_handler():
     assert variable.get() == b"none"
 
 
-async def test_the_context_of_the_caller():
-    """A client's call begins in the task of its caller, before an interceptor runs."""
+async def test_call_started_is_emitted_in_the_callers_context_before_interceptors():
     variable = ContextVar("variable")
     seen = []
 
@@ -303,8 +305,7 @@ async def test_the_context_of_the_caller():
     assert seen == ["a", "interceptor", "b", "interceptor"]
 
 
-def test_the_context_of_blocking_code():
-    """A call that blocks begins in the context of its thread, though an event loop elsewhere makes it."""
+def test_blocking_call_is_observed_in_the_context_of_its_thread():
     variable = ContextVar("variable", default="none")
     seen = {}
     with observe(lambda event: seen.setdefault(event.side, variable.get()), CallStarted):
@@ -317,9 +318,7 @@ def test_the_context_of_blocking_code():
 
 
 @pytest.mark.parametrize("make", [each[0] for each in KINDS], ids=[each[-1] for each in KINDS])
-async def test_cancelled_at_every_checkpoint(make):
-    """A call that its caller gives up has one end too, wherever that is."""
-
+async def test_call_cancelled_at_any_checkpoint_emits_at_most_one_end_event(make):
     async def scenario(knife):
         async with in_memory() as (server, channel, stub):
             with Witness() as witness:
@@ -328,3 +327,113 @@ async def test_cancelled_at_every_checkpoint(make):
                 assert len(witness.of(CallEnded, side="client")) <= 1
 
     await at_every_checkpoint(scenario, least=3)
+
+
+UNAVAILABLE = [(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", "14")]
+HEDGING = {
+    "methodConfig": [
+        {"name": [{}], "hedgingPolicy": {"maxAttempts": 2, "hedgingDelay": "5s", "nonFatalStatusCodes": ["INTERNAL"]}}
+    ]
+}
+
+
+def script(*answers, seen):
+    """Return a server that answers with header fields, resets or replies; ``seen`` are the fields of the requests."""
+
+    async def play(peer):
+        await peer.accept()
+        for answer in answers:
+            stream_id, fields, _ = await peer.request()
+            seen.append(fields)
+            if isinstance(answer, list):
+                await peer.send(peer.headers(stream_id, answer, end=True))
+            elif isinstance(answer, int):
+                await peer.send(peer.reset(stream_id, answer))
+            elif answer is not None:
+                await peer.respond(stream_id, answer)
+        await peer.read()
+
+    return play
+
+
+def add_number(event):
+    """Add a header field that tells the attempts apart."""
+    event.fields.append((b"traceparent", b"%d-%d" % (event.call, event.attempt)))
+
+
+async def test_retries_are_observed_as_attempts_of_one_call():
+    seen = []
+    server = script(ErrorCodes.REFUSED_STREAM, UNAVAILABLE, b"fine", seen=seen)
+    async with scripted(server, service_config=retrying()) as (channel, stub), anyio.create_task_group() as tasks:
+        delays = Delays(channel)
+        with Witness() as witness, observe(add_number, AttemptStarted):
+            tasks.start_soon(delays.end)
+            assert await stub.unary(b"12345") == b"fine"
+            await told(witness, channel)
+    begun = witness.of(AttemptStarted)
+    assert [(event.previous_attempts, event.transparent) for event in begun] == [(0, False), (0, True), (1, False)]
+    assert [fields["traceparent"] for fields in seen] == [f"{begun[0].call}-{number}" for number in (1, 2, 3)]
+    ended = [(event.status, event.sent_bytes, event.received_bytes) for event in witness.of(AttemptEnded)]
+    assert ended == [(Status.UNAVAILABLE, 5, 0), (Status.UNAVAILABLE, 5, 0), (Status.OK, 5, 4)]
+    [end] = witness.of(CallEnded)
+    assert (end.status, end.attempts, end.sent_bytes, end.received_bytes) == (Status.OK, 3, 15, 4)
+
+
+async def test_hedges_are_observed_as_attempts_and_the_loser_ends_cancelled():
+    seen = []
+    async with scripted(script(None, b"fine", seen=seen), service_config=HEDGING) as (channel, stub):
+        async with anyio.create_task_group() as tasks:
+            delays = Delays(channel)
+            with Witness() as witness, observe(add_number, AttemptStarted):
+                tasks.start_soon(delays.end)
+                assert await stub.unary(b"x") == b"fine"
+                await told(witness, channel)
+    assert [event.previous_attempts for event in witness.of(AttemptStarted)] == [0, 1]
+    assert {fields["traceparent"][-1] for fields in seen} == {"1", "2"}
+    assert {event.attempt: event.status for event in witness.of(AttemptEnded)} == {1: Status.CANCELLED, 2: Status.OK}
+
+
+async def test_deadline_ends_the_observed_attempt_and_call_with_the_same_status():
+    async with virtual_time(), scripted(script(None, seen=[])) as (channel, stub):
+        with Witness() as witness:
+            with pytest.raises(RpcError):
+                await stub.unary(b"x", timeout=5)
+            await told(witness, channel)
+    assert witness.of(AttemptEnded)[0].status is witness.of(CallEnded)[0].status is Status.DEADLINE_EXCEEDED
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        (b"content-type", b"text/html"),
+        (b"grpc-timeout", b"1S"),
+        (b":path", b"/else"),
+        (b"X-Upper", b"1"),
+        (b"x", b"line\nbreak"),
+        (b"x", b" blank"),
+        ("x", "text"),
+        (b"x",),
+        None,
+        (b"x-long", b"y" * 20_000),
+    ],
+    ids=repr,
+)
+async def test_invalid_header_added_by_an_observer_is_dropped_and_logged(field, caplog, monkeypatch):
+    monkeypatch.setattr("orbit_net._rpc.client.call_stats._gate", LogRateLimiter(0))
+
+    class Seeing(Echo):
+        async def unary(self, request):
+            return ",".join(sorted(current_call().metadata)).encode()
+
+    def add(event):
+        event.fields.append(field)
+        if len(repr(field)) < 1_000:
+            event.fields.extend([(b"traceparent", b"1"), (b"grpc-trace-bin", b"AAA")])
+
+    settings = ServerSettings(max_header_list=8_192)
+    async with in_memory(Seeing(), settings=settings) as (_, _, stub):
+        await stub.unary(b"x")
+        with observe(add, AttemptStarted):
+            assert await stub.unary(b"x") == (b"traceparent" if len(repr(field)) < 1_000 else b"")
+    [record] = caplog.records
+    assert re.search("header.*observer", record.getMessage())

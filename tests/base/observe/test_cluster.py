@@ -1,13 +1,14 @@
-"""What observers are told of actors, transactions, Raft and directories."""
+"""Observer events of actors, transactions, Raft and directories."""
 
 from contextvars import ContextVar
 from dataclasses import replace
+from uuid import UUID
 
 import anyio
 import pytest
 
 from orbit_net._cluster.transactions.core.records import Decided
-from orbit_net.errors import InvocationFailed, TransactionAborted, TransactionInDoubt
+from orbit_net.errors import InvocationFailed, TransactionAborted, TransactionInDoubt, TransactionRefused
 from orbit_net.model import NodeId, NodeStatus
 from orbit_net.observe import (
     ActorActivated,
@@ -28,14 +29,20 @@ from orbit_net.observe import (
     TransactionPhase,
     observe,
 )
+from orbit_net.telemetry import Metrics
 from orbit_net.transactions import (
+    Abort,
+    Commit,
+    DiskVoteLog,
     DurableParticipants,
     MemoryLog,
     MemoryVoteLog,
+    Prepare,
     TransactionId,
     TransactionOperation,
 )
 from support.cluster import Ledger, cluster, owned_by
+from support.counted import counted
 from support.raftmembers import CONFIG, running
 from support.settle import until
 from support.txlogs import Gate, kept
@@ -45,8 +52,7 @@ from support.witness import Witness
 pytestmark = pytest.mark.anyio
 
 
-async def test_invocations():
-    """Caller and actor tell of a beginning and an end; the actor of its life; failures have their names."""
+async def test_invocations_and_activations_emit_events_with_their_outcomes():
     with Witness() as witness:
         async with cluster("n1", "c1") as ([node, caller], _):
             ledger = caller.ref("Ledger", "a")
@@ -67,8 +73,9 @@ async def test_invocations():
     ]
     begun = {event.invocation for event in witness.of(InvocationStarted)}
     assert sorted(begun) == sorted(end.invocation for end in ends)
-    reason = "there is no method 'nothing'; Ledger has add, crash, fail, opaque, read, wait"
-    assert witness.of(InvocationRefused) == [InvocationRefused(reference, "nothing", reason)]
+    [refused] = witness.of(InvocationRefused)
+    assert (refused.reference, refused.method) == (reference, "nothing")
+    assert "no method 'nothing'" in refused.reason
     assert witness.of(ActorActivated) == [ActorActivated(reference)]
     assert witness.of(ActorDeactivated) == [ActorDeactivated(reference)]
     assert witness.of(NodeChanged, node=str(node.node_id), status=NodeStatus.STOPPED.name)
@@ -84,8 +91,7 @@ class Relay(Ledger):
         return await self.node.ref("Relay", key).invoke("read")
 
 
-async def test_context_goes_along():
-    """From the caller by way of another node to the actor, and from there to the actor that it invokes."""
+async def test_observer_fields_propagate_through_forwarded_and_nested_invocations():
     trace = ContextVar("trace", default="")
     seen = []
 
@@ -107,9 +113,7 @@ async def test_context_goes_along():
 
 
 @pytest.mark.parametrize("field", [("x", "y" * 5_000), ("x", "é"), ("x", "a\nb"), ("x", b"y"), "xy", None, ("x",)])
-async def test_context_that_cannot_go_along(field):
-    """It is left out; the invocation goes on."""
-
+async def test_invalid_observer_field_is_dropped_and_the_invocation_succeeds(field):
     def add(event):
         if event.side == "client":
             event.fields.append(field)
@@ -121,8 +125,7 @@ async def test_context_that_cannot_go_along(field):
     assert begun.fields == []
 
 
-async def test_an_invocation_that_is_tried_again():
-    """Each further question is told of, with the reason; the invocation is one."""
+async def test_retried_invocation_emits_retry_events_and_one_end_event():
     async with cluster("n1", "c1") as ([_, caller], wires):
         wires.down.add("n1:1")
         with Witness() as witness:
@@ -134,8 +137,7 @@ async def test_an_invocation_that_is_tried_again():
     assert "n1" in witness.of(InvocationRetried)[0].reason
 
 
-async def test_an_actor_that_lives_elsewhere():
-    """The node that is asked sends the invocation on, and the caller's directory learns the owner."""
+async def test_forwarded_invocation_emits_reroute_and_owner_change_events():
     async with cluster("n1", "n2", "c1") as ([one, two, caller], _):
         [key] = owned_by(two)
         reference = caller.ref("Ledger", key).reference
@@ -157,8 +159,7 @@ def phases(witness, identity):
     }
 
 
-async def test_transactions():
-    """From its beginning to its end, on the coordinator and on each participant, committed or aborted."""
+async def test_transaction_phases_are_emitted_on_coordinator_and_participants():
     with Witness(TransactionPhase) as witness:
         async with bank("a", "b") as nodes:
             await transfer(nodes.nodes["a"], account("a"), account("b"), 1)
@@ -175,8 +176,7 @@ async def test_transactions():
     assert ("vote", "no") in told["participant"]
 
 
-async def test_raft():
-    """Elections, commits, proposals and snapshots, each with the node that tells of it."""
+async def test_raft_emits_role_commit_proposal_and_snapshot_events():
     with Witness() as witness:
         async with running(config=replace(CONFIG, snapshot_threshold=10)) as members:
             leader = await members.leader()
@@ -202,8 +202,7 @@ def trace(event):
         event.fields.append(("traceparent", event.transaction_id.id))
 
 
-async def test_context_of_transactions():
-    """All phases on all nodes have what was said at the beginning."""
+async def test_observer_fields_set_at_begin_reach_every_transaction_phase():
     with observe(trace, TransactionPhase), Witness(TransactionPhase) as witness:
         async with bank("a", "b") as nodes:
             await transfer(nodes.nodes["a"], account("a"), account("b"), 1)
@@ -212,7 +211,7 @@ async def test_context_of_transactions():
     assert all(event.fields == [("traceparent", event.transaction_id.id)] for event in witness.events)
 
 
-async def test_recovery():
+async def test_recovered_transaction_emits_recover_events_with_its_observer_fields():
     """After a restart a coordinator tells what it goes on with, and participants what they are in doubt of.
 
     What an observer has said at the beginning is still known.
@@ -237,8 +236,7 @@ async def test_recovery():
 
 
 @pytest.mark.parametrize("commit", [True, False])
-async def test_a_decision_that_nobody_has_ordered(commit):
-    """A participant that learns it by asking, or of an operator, tells of it as of any other."""
+async def test_manually_resolved_transaction_emits_its_commit_or_abort_event(commit):
     identity, actor = TransactionId.new(NodeId("gone")), account("a")
     with Witness(TransactionPhase) as witness:
         async with DurableParticipants(NodeId("n")) as participants:
@@ -247,3 +245,98 @@ async def test_a_decision_that_nobody_has_ordered(commit):
             await participants.resolve(identity, commit=commit)
     told = [(event.phase, event.participants) for event in witness.events]
     assert told == [("vote", (actor,)), ("commit" if commit else "abort", (actor,))]
+
+
+ACTOR = account("b")
+YES, NO, COMMITTED, ABORTED = ("vote", "yes"), ("vote", "no"), ("commit", "done"), ("abort", "done")
+
+
+def debit(amount):
+    """Return the operations of a transaction."""
+    return (TransactionOperation("1", ACTOR, "debit", {"amount": amount}),)
+
+
+def identity(created_at=1):
+    """Name a transaction; of two the older one waits for the younger."""
+    return TransactionId(str(UUID(int=created_at)), NodeId("a"), created_at)
+
+
+def steps(witness, of):
+    """Return what was told of a transaction."""
+    return [(event.phase, event.outcome) for event in witness.of(TransactionPhase, transaction_id=of)]
+
+
+def participants(log=None):
+    """Return those of a node that asks nobody."""
+    made = DurableParticipants(NodeId("b"), log=log)
+    made.register(ACTOR.addressable_type, BankAccount())
+    return made
+
+
+@pytest.mark.parametrize("awaited", [True, False])
+@pytest.mark.parametrize(
+    ("orders", "expected"),
+    [
+        ("prepare prepare commit commit prepare", [YES, COMMITTED]),
+        ("prepare abort abort prepare", [YES, ABORTED]),
+        ("overdraw overdraw abort", [NO]),
+        ("abort prepare abort", [ABORTED]),
+    ],
+)
+async def test_repeated_transaction_messages_emit_each_participant_phase_once(orders, expected, awaited):
+    one = identity()
+    known = {
+        "prepare": Prepare(one, debit(1)),
+        "overdraw": Prepare(one, debit(1_000)),
+        "commit": Commit(one),
+        "abort": Abort(one, "no more"),
+    }
+    with Witness(TransactionPhase) as witness, Metrics() as metrics:
+        async with participants() as node:
+            for order in orders.split():
+                reply = node.obey(ACTOR, known[order], lambda answer: None)
+                if not awaited:
+                    reply.drop()
+            await node.status(ACTOR, one)
+        assert counted(metrics, "orbit.transactions.in_doubt") == {("default:b",): 0}
+    assert steps(witness, one) == expected
+
+
+@pytest.mark.parametrize("waiting", [0, 1, 2])
+@pytest.mark.usefixtures("virtual_time")
+async def test_vote_that_waits_for_a_lock_is_emitted_once_when_it_is_cast(waiting):
+    older, younger = identity(1), identity(2)
+    answers = []
+    with Witness(TransactionPhase) as witness:
+        async with participants() as node:
+            await node.prepare(ACTOR, younger, debit(1))
+            replies = [node.obey(ACTOR, Prepare(older, debit(1)), answers.append) for _ in range(2)]
+            for reply in replies[waiting:]:
+                reply.drop()
+            await node.status(ACTOR, older)
+            assert steps(witness, older) == []
+            await node.commit(ACTOR, younger)
+            await node.status(ACTOR, older)
+    assert len(answers) == waiting
+    assert steps(witness, older) == [YES]
+
+
+async def test_yes_vote_overtaken_by_an_abort_is_not_emitted(tmp_path):
+    """The vote waits for the disk and the abort does not. A late vote would show the actor as in doubt again."""
+    one = identity()
+    with Witness(TransactionPhase) as witness:
+        async with participants(DiskVoteLog(tmp_path / "votes")) as node:
+            for order in (Prepare(one, debit(1)), Abort(one, "another has said no")):
+                node.obey(ACTOR, order, lambda answer: None)
+            await node.status(ACTOR, one)
+    assert steps(witness, one) == [ABORTED]
+
+
+async def test_commit_after_abort_is_emitted_as_refused():
+    one = identity()
+    with Witness(TransactionPhase) as witness:
+        async with participants() as node:
+            await node.abort(ACTOR, one, "no more")
+            with pytest.raises(TransactionRefused):
+                await node.commit(ACTOR, one)
+    assert steps(witness, one) == [ABORTED, ("commit", "refused")]

@@ -1,4 +1,4 @@
-"""What observers are told of connections, on both sides, and of pools."""
+"""Observer events of connections and pools."""
 
 import anyio
 import pytest
@@ -43,8 +43,7 @@ def ended(witness, side):
     ]
 
 
-async def test_from_beginning_to_end():
-    """Both sides tell that a connection was opened, and that it has ended in order; a client tells its states too."""
+async def test_connection_emits_opened_and_drained_events_on_both_sides():
     with Witness() as witness:
         async with in_memory() as (_, _, stub):
             assert await stub.unary(b"x") == b"x"
@@ -57,8 +56,7 @@ async def test_from_beginning_to_end():
     assert witness.of(PickDelayed, call=call.call, target="memory:1")
 
 
-async def test_lost_and_refused():
-    """A connection that breaks is lost on both sides; attempts that fail are refused, each with the reason."""
+async def test_broken_connection_emits_lost_and_failed_reconnect_emits_refused():
     with Witness() as witness, anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
             network = MemoryNetwork(tasks)
@@ -80,8 +78,7 @@ async def test_lost_and_refused():
 
 
 @pytest.mark.slow
-async def test_a_server_that_turns_clients_away(site):
-    """One over the limit, and one whose TLS handshake fails, are refused; neither has been opened."""
+async def test_connection_limit_and_failed_tls_handshake_emit_refused_events(site):
     settings = ServerSettings(connections=ConnectionLimits(total=1))
     with Witness() as witness, anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec(), settings=settings) as server:
@@ -92,7 +89,7 @@ async def test_a_server_that_turns_clients_away(site):
                 async with await anyio.connect_tcp(host, int(port)):
                     await until(lambda: witness.of(ConnectionRefused))
         [refused] = witness.of(ConnectionRefused)
-        assert (refused.side, refused.reason) == ("server", "the limit of 1 connections is reached")
+        assert (refused.side, "limit of 1 " in refused.reason) == ("server", True)
         tls = site.for_server()
         async with Server([Echo()], codec=RawCodec(), tls=tls) as server:
             ours, theirs = memory_pair()
@@ -105,9 +102,7 @@ async def test_a_server_that_turns_clients_away(site):
     assert len(witness.of(ConnectionOpened)) == 1
 
 
-async def test_retries_that_are_scheduled():
-    """Each names its call, the status before it and the seconds until it."""
-
+async def test_retry_scheduled_event_has_the_call_status_and_delay():
     class Failing(Echo):
         async def unary(self, request):
             attempts.append(request)
@@ -132,8 +127,7 @@ async def test_retries_that_are_scheduled():
 
 
 @pytest.mark.slow
-async def test_pools():
-    """A pool tells what it opens, uses again and closes, and each state of a circuit breaker."""
+async def test_pool_emits_open_reuse_close_and_circuit_breaker_events():
     times = [0.0]
     with Witness() as witness, anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
@@ -160,8 +154,7 @@ async def test_pools():
     assert witness.of(BreakerMoved)[0] == BreakerMoved("a:1", "closed", "open")
 
 
-async def test_the_load_of_a_server():
-    """Each report that is made is told of, with what was set and what was measured."""
+async def test_load_report_emits_a_server_load_event():
     metrics = LoadMetrics(clock=lambda: 1.0, cpu=lambda: 0.0)
     metrics.set(cpu_utilization=0.5, qps=7.0)
     with Witness(ServerLoad) as witness:

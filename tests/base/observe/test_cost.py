@@ -1,4 +1,4 @@
-"""What the seam costs while nobody observes: no call of a function; and what it costs when somebody does."""
+"""Overhead of observers, measured in function calls."""
 
 import sys
 from pathlib import Path
@@ -13,7 +13,7 @@ from support.memory import in_memory
 pytestmark = [pytest.mark.anyio, pytest.mark.cpython, pytest.mark.slow]
 
 ROUNDS = 40
-MODULES = {"call_report.py", "meter.py", "added_fields.py"}
+MODULES = {"call_stats.py", "meter.py"}
 PACKAGE = str(Path(orbit_net.__file__).parent)
 
 
@@ -41,8 +41,7 @@ def of_observers(files):
     return [file for file in files if Path(file).parent.name == "observe" or Path(file).name in MODULES]
 
 
-async def test_nobody_observes():
-    """A call runs nothing of the seam, before somebody has observed and after."""
+async def test_unobserved_call_runs_no_observer_code():
     async with in_memory() as (_, _, stub):
         before = await called(stub)
         with observe(lambda event: None):
@@ -52,8 +51,7 @@ async def test_nobody_observes():
     assert abs(len(after) - len(before)) < ROUNDS  # trio varies the order of tasks, and so the wake-ups
 
 
-async def test_ends_alone_are_cheap():
-    """Who wants to count calls makes them call two dozen functions more, on both sides together."""
+async def test_observing_call_ends_adds_fewer_than_25_function_calls_per_rpc():
     async with in_memory() as (_, _, stub):
         plain = len(await called(stub)) / ROUNDS
         with observe(lambda event: None, CallEnded):
@@ -62,8 +60,7 @@ async def test_ends_alone_are_cheap():
     assert counted - plain < 25
 
 
-async def test_metrics_are_cheap():
-    """A call that is counted calls sixteen functions more, on both sides together: some 8 % of its time."""
+async def test_metrics_add_fewer_than_17_function_calls_per_rpc():
     async with in_memory() as (_, _, stub):
         plain = len(await called(stub)) / ROUNDS
         with Metrics():
@@ -73,8 +70,7 @@ async def test_metrics_are_cheap():
 
 
 @pytest.mark.once
-async def test_traces_that_are_not_sampled_are_cheap():
-    """A call whose caller wants no trace takes a header along, and calls sixteen functions of ours more for it."""
+async def test_unsampled_tracing_adds_fewer_than_17_function_calls_per_rpc():
     pytest.importorskip("opentelemetry.sdk")
     from opentelemetry.context import attach, detach
     from opentelemetry.trace import NonRecordingSpan, SpanContext, set_span_in_context

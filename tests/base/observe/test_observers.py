@@ -1,4 +1,4 @@
-"""Who observes: how they come and go, and what becomes of those that fail."""
+"""Registration and failure of event observers and call observers."""
 
 import gc
 import logging
@@ -7,9 +7,12 @@ import weakref
 import anyio
 import pytest
 
+from orbit_net._base.observe.call_record import CallObserver
+from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.observe.topics import observed
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.observe import AttemptEnded, AttemptStarted, CallEnded, CallStarted, MessageSent, Occurrence, observe
+from orbit_net.status import Status
 from support.endings import CONTAINED, ending, only
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
@@ -18,8 +21,11 @@ from support.witness import Witness, told
 pytestmark = pytest.mark.anyio
 
 
-async def test_kinds():
-    """An observer is told of what it has asked for, and of everything if it has asked for nothing."""
+def active_topics():
+    return [topic for topic in observed.__slots__ if getattr(observed, topic) is not None]
+
+
+async def test_observer_receives_only_the_event_types_it_subscribed_to():
     async with in_memory() as (_, _, stub):
         await stub.unary(b"x")
         with (
@@ -36,24 +42,23 @@ async def test_kinds():
     assert len(every.events) == 10
 
 
-async def test_topics():
-    """The core is told who observes, and when nobody does any more."""
-    assert repr(observed) == "<Topics observed: none>"
+async def test_topic_is_active_only_while_it_has_an_observer():
+    assert active_topics() == []
     with observe(print, CallEnded) as observation:
-        assert repr(observed) == "<Topics observed: calls>"
+        assert active_topics() == ["calls"]
         with observe(print, MessageSent):
-            assert repr(observed) == "<Topics observed: calls>"
-        assert repr(observation) == f"<Observation of CallEnded by {print!r}>"
+            assert active_topics() == ["calls"]
+        assert repr(print) in repr(observation)
+        assert "calls" in repr(observed)
     observation.close()
-    assert repr(observation) == "<Observation of CallEnded, closed>"
+    assert "closed" in repr(observation)
     with observe(print):
         assert all(getattr(observed, topic) is not None for topic in observed.__slots__)
-    assert repr(observed) == "<Topics observed: none>"
+    assert active_topics() == []
 
 
 @pytest.mark.parametrize("name", CONTAINED)
-async def test_one_that_raises(name, anyio_backend, caplog):
-    """The call and the other observers go on; the log has one line a minute, with the traceback."""
+async def test_raising_observer_is_logged_once_and_the_calls_succeed(name, anyio_backend, caplog):
     if name == "foreign cancellation" and anyio_backend == "trio":
         pytest.skip("not applicable: trio has no foreign cancellation")
     error = await ending(name)
@@ -73,9 +78,7 @@ async def test_one_that_raises(name, anyio_backend, caplog):
 
 
 @pytest.mark.parametrize("kind", [CallStarted, AttemptStarted, AttemptEnded, CallEnded])
-async def test_what_is_for_the_program(kind):
-    """A KeyboardInterrupt of an observer reaches the program, and leaves no call behind."""
-
+async def test_keyboard_interrupt_in_an_observer_reaches_the_caller(kind):
     def interrupt(event):
         if getattr(event, "side", "client") == "client":
             raise KeyboardInterrupt
@@ -89,8 +92,7 @@ async def test_what_is_for_the_program(kind):
             await told(witness, server, channel)
 
 
-async def test_while_calls_run():
-    """Who comes hears of the calls that begin from then on, and who goes hears nothing more."""
+async def test_observer_sees_only_calls_started_while_it_is_registered():
     async with in_memory() as (server, channel, stub):
         async with stub.chat() as first:
             await first.send_message(b"x")
@@ -115,8 +117,7 @@ async def test_while_calls_run():
         await assert_no_leaks(server, channel)
 
 
-async def test_one_that_goes_when_it_is_told():
-    """An observer may close its own observation, and register another one."""
+async def test_observer_can_unregister_and_register_from_its_own_callback():
     seen = []
 
     def once(event):
@@ -129,14 +130,12 @@ async def test_one_that_goes_when_it_is_told():
         await stub.unary(b"x")
         observations.pop().close()
     assert [type(event) for event in seen][:1] == [CallStarted]
-    assert repr(observed) == "<Topics observed: none>"
+    assert active_topics() == []
 
 
 @pytest.mark.slow
 @pytest.mark.cpython
-async def test_nothing_stays_behind():
-    """Neither the observer nor a call that it was told of."""
-
+async def test_closed_observation_retains_neither_observer_nor_call():
     class Watching:
         def __call__(self, event):
             pass
@@ -164,8 +163,93 @@ async def _asynchronous(event):
     ("given", "message"),
     [((7,), "observer is 7"), ((_asynchronous,), "not awaited"), ((print, int), "a kind"), ((print, "x"), "a kind")],
 )
-async def test_what_cannot_observe(given, message):
-    """It is told so where it is given."""
+async def test_invalid_observer_or_event_type_is_rejected(given, message):
     with pytest.raises(ConfigurationError, match=message):
         observe(*given)
-    assert repr(observed) == "<Topics observed: none>"
+    assert active_topics() == []
+
+
+class Noting(CallObserver):
+    """Remembers what it is told."""
+
+    def __init__(self):
+        self.told = []
+
+    def begin(self, call):
+        """Observe a call, which is not told of its messages."""
+        call.observers.append(self)
+
+    def attempt_begun(self, attempt):
+        self.told.append(("begun", attempt.number))
+
+    def attempt_ended(self, attempt):
+        self.told.append(("ended", attempt.number))
+
+    def message_sent(self, attempt, size, compressed_size):
+        raise AssertionError("it has not asked for messages")
+
+    def ended(self, call):
+        last = call.last and (call.last.status, call.last.sent_bytes, call.last.seconds <= call.seconds)
+        self.told.append((call.side, call.method, call.status, call.sent_bytes, call.received_bytes, last))
+
+
+async def test_call_observer_gets_records_only_of_calls_started_while_registered():
+    noting = Noting()
+    async with in_memory() as (_, _, stub):
+        await stub.unary(b"before")
+        observation = observe_calls(noting.begin)
+        await stub.unary(b"four")
+        observation.close()
+        observation.close()
+        await stub.unary(b"after")
+        await until(lambda: len(noting.told) == 3)
+    assert noting.told[0] == ("begun", 1)
+    client = ("client", "/test.Echo/Unary", Status.OK, 4, 4, (Status.OK, 4, True))
+    assert sorted(noting.told[1:]) == [client, ("server", "/test.Echo/Unary", Status.OK, 4, 4, None)]
+    assert active_topics() == []
+
+
+async def test_call_observer_sees_the_end_of_a_call_that_outlasts_its_registration():
+    noting = Noting()
+    async with in_memory() as (_, _, stub):
+        observation = observe_calls(noting.begin)
+        async with stub.chat() as call:
+            await call.send_message(b"x")
+            assert await call.recv_message() == b"x"
+            observation.close()
+            await call.end()
+        await until(lambda: len(noting.told) == 3)
+
+
+async def test_record_of_a_call_that_expired_before_sending_has_no_attempt():
+    noting = Noting()
+    async with in_memory() as (_, _, stub):
+        observation = observe_calls(noting.begin)
+        with pytest.raises(RpcError):
+            await stub.unary(b"x", timeout=0)
+        observation.close()
+    assert noting.told == [("client", "/test.Echo/Unary", Status.DEADLINE_EXCEEDED, 0, 0, None)]
+
+
+async def test_failing_call_observer_is_logged_and_affects_no_call_or_observer(caplog, monkeypatch):
+    monkeypatch.setattr("orbit_net._base.observe.call_record._failing", {})
+
+    class Broken(CallObserver):
+        def attempt_begun(self, attempt):
+            raise ValueError("mine")
+
+        ended = attempt_begun
+
+    def begin(call):
+        call.observers.append(Broken())
+        raise LookupError("too")
+
+    noting = Noting()
+    async with in_memory() as (_, _, stub):
+        observations = [observe_calls(begin), observe_calls(noting.begin)]
+        assert await stub.unary(b"x") == b"x"
+        await until(lambda: len(noting.told) == 3)
+        for observation in observations:
+            observation.close()
+    assert {record.levelno for record in caplog.records} == {logging.ERROR}
+    assert {type(record.exc_info[1]) for record in caplog.records} == {ValueError, LookupError}

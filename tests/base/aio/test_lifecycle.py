@@ -1,7 +1,4 @@
-"""Whatever lives in the background is opened and closed in any tasks, in any order, and leaves nothing behind.
-
-What a fixture does to it is in ``test_runners.py``, what the end of an event loop does in ``test_a_loop_that_ends.py``.
-"""
+"""Opening and closing resources from any task and in any order."""
 
 from contextlib import AsyncExitStack
 
@@ -48,8 +45,7 @@ async def has_ended(before):
         await anyio.lowlevel.checkpoint()
 
 
-async def test_one_task(made):
-    """Opened and closed; nothing is left."""
+async def test_resource_opened_and_closed_in_one_task_leaves_no_tasks(made):
     before = background()
     with anyio.fail_after(HANG):
         assert await made.open() is not None
@@ -57,8 +53,8 @@ async def test_one_task(made):
     assert background() <= before
 
 
-async def test_two_tasks_that_have_ended(made):
-    """As a fixture's set-up and tear-down are."""
+async def test_resource_opened_and_closed_in_different_tasks_leaves_no_tasks(made):
+    """The setup and teardown of a fixture run in different tasks."""
     before = background()
     with anyio.fail_after(HANG):
         await in_a_task_of_its_own(made.open)
@@ -67,8 +63,7 @@ async def test_two_tasks_that_have_ended(made):
     assert background() <= before
 
 
-async def test_a_block_over_two_tasks(made, anyio_backend_name):
-    """``async with`` too may be entered and left in different ones, where the event loop does not forbid it."""
+async def test_resource_block_can_be_entered_and_exited_in_different_tasks(made, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("not applicable: trio ties a block to its task; open() and aclose() are free")
     with anyio.fail_after(HANG):
@@ -76,8 +71,7 @@ async def test_a_block_over_two_tasks(made, anyio_backend_name):
         await in_a_task_of_its_own(lambda: made.__aexit__(None, None, None))
 
 
-async def test_a_block_that_another_task_closes(made):
-    """It goes on to its end, and the scopes around it are whole."""
+async def test_closing_a_resource_from_another_task_keeps_cancel_scopes_intact(made):
     with anyio.fail_after(HANG), anyio.CancelScope() as around:
         async with made:
             await in_a_task_of_its_own(made.aclose)
@@ -87,8 +81,7 @@ async def test_a_block_that_another_task_closes(made):
     assert around.cancelled_caught
 
 
-async def test_crossed(make):
-    """The first that was opened is closed first."""
+async def test_resources_can_be_closed_in_the_order_of_opening(make):
     with anyio.fail_after(HANG):
         first, second = make(), make()
         await first.open()
@@ -97,8 +90,7 @@ async def test_crossed(make):
         await second.aclose()
 
 
-async def test_nested(make):
-    """One inside the other, and a cancelled scope between them."""
+async def test_cancel_scope_between_nested_resources_catches_its_cancellation(make):
     with anyio.fail_after(HANG):
         async with make():
             with anyio.CancelScope() as scope:
@@ -108,8 +100,7 @@ async def test_nested(make):
             assert scope.cancelled_caught
 
 
-async def test_twice_and_never(make):
-    """Closing again, or before anything was opened, does nothing; opening again is refused."""
+async def test_redundant_close_is_ignored_and_second_open_is_rejected(make):
     with anyio.fail_after(HANG):
         await make().aclose()
         made = make()
@@ -120,8 +111,7 @@ async def test_twice_and_never(make):
         await made.aclose()
 
 
-async def test_closed_by_several(made):
-    """Each returns when the end has come."""
+async def test_concurrent_closes_of_a_resource_all_return(made):
     with anyio.fail_after(HANG):
         await made.open()
         async with anyio.create_task_group() as tasks:
@@ -129,8 +119,7 @@ async def test_closed_by_several(made):
                 tasks.start_soon(made.aclose)
 
 
-async def test_cancelled_while_it_closes(made):
-    """The end is shorter, and complete."""
+async def test_cancelled_close_of_a_resource_leaves_no_tasks(made):
     before = background()
     with anyio.fail_after(HANG):
         await made.open()
@@ -141,8 +130,7 @@ async def test_cancelled_while_it_closes(made):
     assert background() <= before
 
 
-async def test_closed_by_a_callback(made):
-    """Without a word of ``async``, as a signal handler does it: what runs in the background ends by itself."""
+async def test_close_from_a_loop_callback_ends_the_background_tasks(made):
     before = background()
     with anyio.fail_after(HANG):
         await made.open()
@@ -152,8 +140,7 @@ async def test_closed_by_a_callback(made):
         await made.aclose()
 
 
-async def test_a_channel_that_is_used_across_tasks():
-    """Calls work from any of them."""
+async def test_channel_is_usable_after_the_task_that_opened_it_has_ended():
     async with AsyncExitStack() as stack:
         pair = ChannelFor([Echo()], codec=RawCodec())
         stack.push_async_callback(pair.aclose)
@@ -167,8 +154,7 @@ async def test_a_channel_that_is_used_across_tasks():
 
 
 @pytest.mark.parametrize("inner", ["timeout", "task group", "block"])
-async def test_closed_from_a_scope_inside_its_own_block(make, inner):
-    """The scopes inside and around the block stay intact."""
+async def test_closing_a_resource_inside_its_own_block_keeps_cancel_scopes_intact(make, inner):
     made = make()
     with anyio.fail_after(HANG), anyio.CancelScope() as around:
         async with made, AsyncExitStack() as stack:

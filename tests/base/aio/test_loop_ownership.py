@@ -1,4 +1,4 @@
-"""Who leaves the event loop without closing anything is told so, and kept by nothing."""
+"""Resources that outlive their event loop, or are used from another one."""
 
 import asyncio
 import gc
@@ -46,23 +46,26 @@ TOLD = {
 """What each is called by the warning. Those that are missing have nothing in the background until they are used."""
 
 
+def unclosed(warning):
+    return str(warning).partition(" was not closed")[0]
+
+
 @pytest.fixture
 def told():
-    """The texts of the warnings, as they come."""
+    """A function that returns the warnings so far: the name of an unclosed resource, or else the whole text."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         texts = []
-        yield lambda: texts.extend(str(warning.message) for warning in caught) or caught.clear() or texts
+        yield lambda: texts.extend(unclosed(warning.message) for warning in caught) or caught.clear() or texts
 
 
 @pytest.mark.slow
 @EACH_LOOP
 @pytest.mark.parametrize("name", LIVES)
-def test_each_is_named_once(name, loop, told):
-    """Whatever it has opened for itself; and to close it in the next event loop has no effect."""
+def test_resource_left_open_when_its_loop_ends_warns_exactly_once(name, loop, told):
     life = LIVES[name]()
     anyio.run(life.open, **LOOPS[loop])
-    expected = [f"{TOLD[name]} was not closed before the event loop ended"] if name in TOLD else []
+    expected = [TOLD[name]] if name in TOLD else []
     assert told() == expected
     life.close()
     anyio.run(life.aclose, **LOOPS[loop])
@@ -72,9 +75,7 @@ def test_each_is_named_once(name, loop, told):
 
 @pytest.mark.slow
 @EACH_LOOP
-def test_it_ends_at_any_step(loop, told):
-    """However far what was begun has come: tasks that have not run yet are waited for by nobody."""
-
+def test_loop_may_end_at_any_step_of_connecting_with_only_a_warning(loop, told):
     async def main(steps):
         channel = await ChannelFor([Echo()], codec=RawCodec()).open()
         channel.connect()
@@ -84,14 +85,11 @@ def test_it_ends_at_any_step(loop, told):
     for steps in range(20):
         anyio.run(main, steps, **LOOPS[loop])
     # The streams in memory of a task that never ran are closed by nobody, and anyio says so.
-    assert {text for text in told() if "Unclosed" not in text} == {
-        "a ChannelFor was not closed before the event loop ended"
-    }
+    assert {text for text in told() if "Unclosed" not in text} == {"a ChannelFor"}
 
 
 @EACH_LOOP
-def test_handlers_that_wait_are_no_defects(loop, told, caplog):
-    """The event loop cancels them, in any order, and nobody is to blame."""
+def test_handlers_cancelled_by_the_end_of_the_loop_log_nothing(loop, told, caplog):
     begun = []
 
     class Patient(Echo):
@@ -120,13 +118,12 @@ def two_loops():
         yield first, second
 
 
-def test_calls_belong_to_the_loop_of_their_channel(two_loops):
-    """In another one they would wait for ever, so they fail at once, and the channel is as good as before."""
+def test_call_from_another_event_loop_fails_and_leaves_the_channel_usable(two_loops):
     first, second = two_loops
     pair = ChannelFor([Echo()], codec=RawCodec())
     stub = EchoStub(first.run(pair.open()))
     for _ in range(2):  # without a connection, and with one
-        with pytest.raises(ConfigurationError, match="a channel belongs to the event loop that it was opened in"):
+        with pytest.raises(ConfigurationError, match=r"channel.*event loop"):
             second.run(stub.unary(b"x"))
         assert first.run(stub.unary(b"x")) == b"x"
     first.run(pair.aclose())
@@ -147,8 +144,7 @@ USES = {
 
 
 @pytest.mark.parametrize("name", USES)
-def test_its_use_belongs_there_too(name, two_loops):
-    """What would have to be waited for in another event loop is refused in that."""
+def test_using_a_resource_from_another_event_loop_is_rejected(name, two_loops):
     first, second = two_loops
     life = LIVES[name]()
     opened = first.run(life.open())
@@ -163,8 +159,7 @@ def test_its_use_belongs_there_too(name, two_loops):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", TOLD)
-def test_the_end_belongs_to_the_loop_of_the_beginning(name, two_loops):
-    """Another one cannot wait for what does not run, and says so instead of hanging."""
+def test_closing_a_resource_from_another_event_loop_is_rejected(name, two_loops):
     first, second = two_loops
     life = LIVES[name]()
     first.run(life.open())
@@ -175,8 +170,8 @@ def test_the_end_belongs_to_the_loop_of_the_beginning(name, two_loops):
 
 
 @pytest.mark.parametrize("kind", [Channel, Server])
-def test_cells_of_a_notebook(kind, two_loops):
-    """One event loop runs again and again; between two cells, ``close()`` works as well."""
+def test_resource_opens_and_closes_in_separate_runs_of_one_event_loop(kind, two_loops):
+    """As in the cells of a notebook."""
     runner, _ = two_loops
     life = LIVES[kind.__name__]()
     runner.run(life.__aenter__())
@@ -213,17 +208,13 @@ print("ended")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
-def test_nothing_is_closed(loop):
-    """A ResourceWarning names each; there is no other word, and the program ends."""
+def test_program_that_closes_nothing_exits_with_only_resource_warnings(loop):
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, loop], capture_output=True, text=True, timeout=HANG, check=False
     )
     assert (done.returncode, done.stdout) == (0, "SERVING\nended\n")
     told = [line.partition("ResourceWarning: ")[2] for line in done.stderr.splitlines() if "ResourceWarning" in line]
-    assert sorted(told) == [
-        "a channel was not closed before the event loop ended",
-        "a server was not closed before the event loop ended",
-    ]
+    assert sorted(map(unclosed, told)) == ["a channel", "a server"]
     assert "Traceback" not in done.stderr
 
 

@@ -1,4 +1,4 @@
-"""Whatever becomes of calls, each that has begun is told to have ended, once."""
+"""Observer events of calls under random failures."""
 
 from random import Random
 
@@ -113,7 +113,7 @@ async def _disturb(channel, random, rounds):
 
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.usefixtures("virtual_time")
-async def test_each_call_has_one_end(seed):
+async def test_every_started_call_emits_one_end_event_under_random_failures(seed):
     """Over retries, hedges, refusals, deadlines, cancellations and lost connections; the attempts add up."""
     print("seed", seed)
     random = Random(seed)

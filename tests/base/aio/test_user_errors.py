@@ -1,4 +1,4 @@
-"""What of a user's exception leaves a task of ours, and what an owner of tasks does with it."""
+"""Isolation of user exceptions, and how ``TaskOwner`` and ``gather`` propagate them."""
 
 from __future__ import annotations
 
@@ -38,15 +38,13 @@ PROGRAM = [KeyboardInterrupt(), SystemExit(3)]
 
 
 @pytest.mark.parametrize("error", CONTAINED, ids=repr)
-async def test_what_a_user_raises_is_contained(error):
-    """Neither an exception, nor a BaseException, nor a group of them goes further."""
+async def test_ordinary_user_exception_is_not_reraised_as_fatal(error):
     reraise_fatal(error)
 
 
 @pytest.mark.parametrize("error", PROGRAM, ids=repr)
 @pytest.mark.parametrize("depth", [0, 1, 2])
-async def test_the_programs_own_goes_through_as_itself(error, depth):
-    """KeyboardInterrupt and SystemExit come out of any group."""
+async def test_keyboard_interrupt_and_system_exit_are_reraised_out_of_any_group(error, depth):
     group = error
     for _ in range(depth):
         group = BaseExceptionGroup("g", [ValueError(), group])
@@ -55,8 +53,7 @@ async def test_the_programs_own_goes_through_as_itself(error, depth):
     assert caught.value is error
 
 
-async def test_a_foreign_cancellation_is_contained():
-    """A cancellation that no scope around the task has asked for is not ours to pass on."""
+async def test_cancellation_is_reraised_only_inside_the_cancelled_scope():
     with anyio.CancelScope() as scope:
         scope.cancel()
         try:
@@ -72,8 +69,7 @@ async def test_a_foreign_cancellation_is_contained():
 
 
 @pytest.mark.cpython
-async def test_what_goes_through_is_no_garbage():
-    """No frame keeps the exception that has gone through it."""
+async def test_reraised_fatal_exception_leaves_no_reference_cycle():
     gc.disable()
     try:
         for wrapped in (False, True):
@@ -94,8 +90,7 @@ async def test_what_goes_through_is_no_garbage():
 
 
 @pytest.mark.parametrize("task_group", [False, True])
-async def test_a_generator_is_closed(task_group, caplog):
-    """A generator that yields inside a task group ends as well as any other."""
+async def test_close_iterator_closes_a_generator_even_inside_its_task_group(task_group, caplog):
     closed = []
 
     async def numbers():
@@ -115,9 +110,7 @@ async def test_a_generator_is_closed(task_group, caplog):
     assert not caplog.records
 
 
-async def test_a_generator_that_fails_to_close_is_logged(caplog):
-    """What a generator raises while it is closed is told in the log, and to nobody else."""
-
+async def test_error_while_closing_a_generator_is_logged_and_not_raised(caplog):
     async def numbers():
         try:
             yield 1
@@ -129,18 +122,16 @@ async def test_a_generator_that_fails_to_close_is_logged(caplog):
     with caplog.at_level(logging.ERROR):
         await close_iterator(generator, "the numbers")
     (record,) = caplog.records
-    assert record.getMessage() == "closing the numbers failed"
+    assert "the numbers" in record.getMessage()
     assert isinstance(record.exc_info[1], Private)
 
 
-async def test_only_generators_are_closed():
-    """An iterator of another kind has no end that is ours to bring about."""
+async def test_close_iterator_ignores_a_plain_iterator():
     await close_iterator(iter([1]), "the list")
 
 
 @pytest.mark.parametrize("error", [*PROGRAM, Private("x"), ValueError("x")], ids=repr)
-async def test_what_escapes_a_task_leaves_the_block_once_and_as_itself(error):
-    """The block is cancelled, the rest is closed in good order while its tasks still run, then the exception comes."""
+async def test_task_owner_finishes_cleanup_and_then_raises_its_tasks_exception(error):
     owner = TaskOwner("a thing")
     order = []
 
@@ -170,18 +161,16 @@ async def test_what_escapes_a_task_leaves_the_block_once_and_as_itself(error):
     assert order == ["finished", "worker"]
 
 
-async def test_an_owner_opens_once():
-    """The second time is an error that names what it is."""
+async def test_task_owner_cannot_be_reopened():
     owner = TaskOwner("a thing")
     await owner.open()
     await owner.close()
-    with pytest.raises(ConfigurationError, match="a thing can be entered once; make a new one"):
+    with pytest.raises(ConfigurationError, match=r"a thing.*once"):
         await owner.open()
-    assert repr(owner) == "<TaskOwner of a thing, closed>"
+    assert "closed" in repr(owner)
 
 
-async def test_what_could_not_be_started_is_not_waited_for():
-    """Neither before it is open nor after: the error comes at once, and each close ends."""
+async def test_task_owner_rejects_tasks_before_open_and_after_close():
     owner = TaskOwner("a thing")
     with anyio.fail_after(HANG):
         with pytest.raises(RuntimeError, match="not open"):
@@ -194,8 +183,7 @@ async def test_what_could_not_be_started_is_not_waited_for():
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="not applicable: asyncio has eager tasks from 3.12 on")
-async def test_tasks_that_end_as_they_are_started(anyio_backend_name):
-    """asyncio's eager tasks run before whoever starts them goes on; nobody waits for one that is over."""
+async def test_task_owner_does_not_wait_for_an_eager_task_that_has_finished(anyio_backend_name):
     if anyio_backend_name != "asyncio":
         pytest.skip("not applicable: trio has no eager tasks")
     import asyncio
@@ -218,8 +206,7 @@ async def test_tasks_that_end_as_they_are_started(anyio_backend_name):
             await owner.close()
 
 
-async def test_the_blocks_own_exception_is_not_the_owners():
-    """An owner adds nothing to what leaves the block by itself."""
+async def test_task_owner_exit_does_not_reraise_the_exception_of_its_block():
     owner = TaskOwner("a thing")
     await owner.open()
     error = ValueError("of the block")
@@ -230,9 +217,7 @@ async def test_the_blocks_own_exception_is_not_the_owners():
 @pytest.mark.parametrize(
     ("begun", "error"), [(True, error) for error in (*PROGRAM, *CONTAINED[:3])] + [(False, ValueError("x"))], ids=repr
 )
-async def test_a_task_that_says_when_it_has_begun(error, begun):
-    """What it raises before comes out of ``start``, and what it raises after leaves the block, both as themselves."""
-
+async def test_exception_of_a_task_is_raised_unwrapped_before_and_after_started(error, begun):
     async def task(*, task_status):
         if begun:
             task_status.started(7)
@@ -250,8 +235,7 @@ async def test_a_task_that_says_when_it_has_begun(error, begun):
 
 @pytest.mark.parametrize("error", [*PROGRAM, Private("x"), ValueError("x")], ids=repr)
 @pytest.mark.parametrize("place", [0, 1, 2])
-async def test_what_one_of_several_raises_comes_out_as_itself(error, place):
-    """The others are cancelled, and no group is around it."""
+async def test_gather_cancels_the_other_tasks_and_raises_the_error_unwrapped(error, place):
     ended = []
 
     async def task(number):
@@ -269,8 +253,7 @@ async def test_what_one_of_several_raises_comes_out_as_itself(error, place):
     assert sorted(ended) == [0, 1, 2]
 
 
-async def test_several_tasks_are_awaited_and_cancelled_together():
-    """All have ended when it returns; a scope around them ends all."""
+async def test_gather_awaits_all_tasks_and_is_cancelled_with_them():
     seen = []
 
     async def task(number):

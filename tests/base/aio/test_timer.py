@@ -1,4 +1,4 @@
-"""One task that sleeps until the next thing is due. In virtual minutes: what computing takes is nothing beside them."""
+"""Timers. The tests use virtual minutes, so that computing time is negligible."""
 
 from itertools import pairwise
 
@@ -19,8 +19,7 @@ def minutes(number):
     return pytest.approx(number * MINUTE, abs=MINUTE / 3)
 
 
-async def test_it_acts_when_something_is_due():
-    """In their order, each at its time, and what is due at once without a nudge."""
+async def test_timer_fires_at_each_due_time_in_order():
     async with virtual_time(), anyio.create_task_group() as tasks:
         start = anyio.current_time()
         due, rung = [start, start + MINUTE, start + 5 * MINUTE], []
@@ -38,8 +37,7 @@ async def test_it_acts_when_something_is_due():
 
 
 @pytest.mark.parametrize("first", [None, 60])
-async def test_a_nudge_brings_what_is_due_earlier(first):
-    """It sleeps as long as it thought it may, or for ever, until it is told better."""
+async def test_nudged_timer_fires_at_the_earlier_due_time(first):
     async with virtual_time(), anyio.create_task_group() as tasks:
         start = anyio.current_time()
         due, rung = [] if first is None else [start + first * MINUTE], []
@@ -59,8 +57,7 @@ async def test_a_nudge_brings_what_is_due_earlier(first):
         tasks.cancel_scope.cancel()
 
 
-async def test_what_is_always_due_lets_others_have_their_turn():
-    """An act that leaves something due is no busy loop that nobody else gets into."""
+async def test_timer_that_is_always_due_yields_to_other_tasks():
     rung = []
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(Timer(anyio.current_time, lambda: rung.append(True)).run)
@@ -68,8 +65,7 @@ async def test_what_is_always_due_lets_others_have_their_turn():
         tasks.cancel_scope.cancel()
 
 
-async def test_time_is_kept_over_nudges():
-    """News that come more often than a thing is due do not keep it from being done."""
+async def test_periodic_alarm_keeps_its_period_despite_frequent_nudges():
     async with virtual_time(), anyio.create_task_group() as tasks:
         done = []
         alarm = PeriodicAlarm(lambda: {done.append: 5 * MINUTE})
@@ -81,8 +77,7 @@ async def test_time_is_kept_over_nudges():
         tasks.cancel_scope.cancel()
 
 
-async def test_periods_may_change():
-    """A shorter one counts from the nudge, and what is gone is not called again, not even in the same round."""
+async def test_periodic_alarm_applies_changed_and_removed_periods_on_a_nudge():
     async with virtual_time(), anyio.create_task_group() as tasks:
         start, done = anyio.current_time(), []
         periods = {}
