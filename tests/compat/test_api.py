@@ -35,7 +35,7 @@ def write_lines(path, lines):
     path.write_text("".join(f"{line}\n" for line in sorted(lines)), "utf-8")
 
 
-def test_every_release_is_listed():
+def test_every_release_has_an_api_list():
     assert {"api-18dab76.txt", "api-3c412de.txt", "api-0.2.0.txt"} <= {path.name for path in LISTS if read_lines(path)}
 
 
@@ -47,7 +47,7 @@ def test_listed_api_still_works(path):
     assert not problems, "\n".join([f"{path.name} no longer holds (see docs/reference/compatibility.md):", *problems])
 
 
-def test_every_addition_is_listed(current, request):
+def test_every_new_public_name_is_in_an_api_list(current, request):
     added = current.difference(*map(read_lines, LISTS))
     if request.config.getoption("record"):
         write_lines(UNRELEASED, added.union(read_lines(UNRELEASED) if UNRELEASED.exists() else ()))

@@ -44,7 +44,7 @@ def test_name_dropped_from_all_is_reported(monkeypatch):
     assert breaks_of("orbit_net.net:parse_target") == [("orbit_net.net:parse_target", "is no longer in __all__")]
 
 
-def test_deprecated_aliases_pass(monkeypatch):
+def test_api_check_accepts_deprecated_aliases(monkeypatch):
     monkeypatch.setattr(client.BackoffPolicy, "jitter", RenamedMember("spread"))
     aliases = renamed_names("orbit_net.client", {"BackoffPolicy": "orbit_net._rpc.client.backoff.BackoffPolicy"})
     monkeypatch.delattr(client, "BackoffPolicy")
@@ -141,7 +141,7 @@ def test_removed_environment_variable_is_reported(monkeypatch):
     assert breaks_of("raft.tick") == [("raft.tick", "is no longer set by ORBIT_NET_RAFT_TICK")]
 
 
-def test_new_member_gives_a_line_that_no_release_has(monkeypatch):
+def test_new_public_method_adds_lines_to_the_api_list(monkeypatch):
     monkeypatch.setattr(client.BackoffPolicy, "reset", lambda self, *, fully=False: None, raising=False)
     added = set(python_lines({"orbit_net.client": ["BackoffPolicy"]})).difference(RELEASED)
     assert added >= {

@@ -48,7 +48,7 @@ def test_the_warning_names_the_replacement_and_points_at_the_import():
     assert {warning.filename for warning in caught} == {__file__}
 
 
-def test_documented_names_of_private_modules_stay():
+def test_documented_names_of_moved_private_modules_still_import():
     with pytest.warns(DeprecationWarning, match="orbit_net.wire.keepalive"):
         from orbit_net.wire.keepalive import Keepalive, KeepaliveAction
     assert (Keepalive.__name__, KeepaliveAction.__name__) == ("Keepalive", "KeepaliveAction")
@@ -67,7 +67,7 @@ def test_unknown_modules_and_names_are_import_errors():
 
 
 @pytest.mark.slow
-def test_a_deep_import_works_as_the_first_import_and_others_do_not_load_the_table():
+def test_old_deep_import_works_and_the_moved_module_table_loads_lazily():
     program = """
 import sys, orbit_net.client, orbit_net.server
 orbit_net.client.Channel, orbit_net.server.Server
@@ -109,7 +109,7 @@ def test_public_values_and_errors_show_a_public_module():
     assert wrong == []
 
 
-def test_other_public_classes_have_their_source():
+def test_inspect_finds_the_source_of_public_classes_that_are_not_values():
     values = [getattr(import_module(module), name) for module, names in public().items() for name in names]
     classes = {one for one in values if isinstance(one, type)}
     ours = [one for one in classes if one.__module__.startswith("orbit_net._") and not is_value(one)]

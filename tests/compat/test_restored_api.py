@@ -202,7 +202,7 @@ def test_renamed_attribute_reads_and_assigns_the_current_one(make, old, current)
     assert getattr(owner, current) is value
 
 
-def test_channel_line_has_the_state_and_subchannel_takes_ways():
+def test_deprecated_channel_line_and_subchannel_ways_still_work():
     """The first is the example of the old page on balancing."""
     ways = object()
     with deprecated():
@@ -323,8 +323,7 @@ def test_server_settings_take_the_positional_order_of_both_releases():
         assert ServerSettings(*first, rest[0], life=rest[1], adaptive_window=True) == expected
 
 
-def test_server_has_listeners_and_encodes_details():
-    """Bytes are passed through."""
+def test_deprecated_server_listeners_and_encode_details_still_work():
     server = Server([])
     with deprecated():
         assert not server.listeners
@@ -349,9 +348,7 @@ class Asker:
         self.answered.set()
 
 
-async def test_actor_server_answers_an_asker():
-    """The actor runs, and its result arrives."""
-
+async def test_actor_server_replies_through_the_deprecated_asker_keyword():
     class Account:
         def __init__(self, reference):
             pass
@@ -368,8 +365,7 @@ async def test_actor_server_answers_an_asker():
     assert asker.content == InvocationValue("70")
 
 
-async def test_link_relays_for_an_asker():
-    """The asker is told when the link is full."""
+async def test_full_link_reports_the_error_to_a_deprecated_asker():
     link, first, second = (
         Link(NODE, NodeId("bob"), "localhost:1", settings=LinkSettings(max_pending=1, max_queued=1)),
         Asker(),
@@ -387,8 +383,7 @@ async def test_link_relays_for_an_asker():
 # --- transactions --------------------------------------------------------------------------------
 
 
-def test_operation_has_its_old_fields():
-    """As keywords, as attributes and in ``dataclasses.replace``."""
+def test_transaction_operation_accepts_its_deprecated_field_names():
     with deprecated():
         operation = TransactionOperation("1", target=ALICE, operation_type="debit", data=(1,), compensation={"a": 2})
         assert (operation.target, operation.data, operation.compensation) == (ALICE, [1], {"a": 2})
@@ -472,7 +467,7 @@ def test_coordinator_core_recovers_records_and_looks_them_up():
         assert core.look(decided.transaction_id).phase is Phase.COMMITTING
 
 
-def test_participant_core_told_is_on_status():
+def test_deprecated_participant_core_told_is_an_alias_of_on_status():
     """Horizons by coordinator are those of its log without an ID."""
     core = ParticipantCore.__new__(ParticipantCore)
     with deprecated():

@@ -95,7 +95,7 @@ VALUES = {
 
 
 @pytest.mark.parametrize("release", VALUES)
-async def test_a_key_value_store_has_all_values_and_takes_more(tmp_path, release):
+async def test_key_value_store_of_old_releases_keeps_its_values_and_accepts_writes(tmp_path, release):
     folder, expected = unpack(release, tmp_path) / "raft", dict(VALUES[release])
     for key in ("first start", "second start"):
         store = KeyValueStore()
@@ -123,7 +123,7 @@ async def test_a_cluster_of_18dab76_elects_a_leader_and_replicates(tmp_path):
         await until(lambda: all(dict(store.values) == expected for store in stores.values()))
 
 
-def test_raft_segments_of_18dab76_after_a_crash(tmp_path):
+def test_raft_segments_of_18dab76_are_read_after_a_crash(tmp_path):
     folder = unpack("18dab76-crashed", tmp_path)
     hard_state, snapshot, entries = read_raft(folder / "segments")
     assert hard_state == HardState(3, "b")
@@ -134,7 +134,7 @@ def test_raft_segments_of_18dab76_after_a_crash(tmp_path):
     assert read_raft(folder / "installed") == (HardState(2), (7, 2, Membership.of("ab"), b"installed"), ())
 
 
-def test_raft_records_of_3c412de(tmp_path):
+def test_raft_records_of_3c412de_are_read_unchanged(tmp_path):
     hard_state, snapshot, entries = read_raft(unpack("3c412de-checkpoints", tmp_path) / "raft")
     assert hard_state == HardState(2, "b")
     assert snapshot == (1, 1, Membership.of("ac"), b"".join(stored_logs.STATE))
@@ -154,7 +154,7 @@ async def test_transactions_of_18dab76_have_their_balances_and_their_vote_in_dou
             assert node.participants.in_doubt == 1
 
 
-def test_transaction_rows_of_18dab76_after_a_crash(tmp_path):
+def test_transaction_logs_of_18dab76_are_read_after_a_crash(tmp_path):
     folder, ids = unpack("18dab76-crashed", tmp_path) / "tx", OLD_IDS
     votes = (Voted(account("-7"), ids[4], "5"), Voted(TEXT, ids[4], "4"), Voted(KEYLESS, ids[5], "6"))
     decisions = [Failed(ids[2], "refused"), Decided(ids[4], (TEXT, account("-7"))), Decided(ids[6], ACTORS)]
@@ -197,7 +197,7 @@ async def test_a_stored_decision_reaches_the_participant_in_doubt(tmp_path, rele
         assert balances() == [75, 125, 107]
 
 
-def test_transaction_checkpoints_of_3c412de(tmp_path):
+def test_transaction_checkpoints_of_3c412de_are_read_unchanged(tmp_path):
     folder = unpack("3c412de-checkpoints", tmp_path) / "tx"
     with closing(DiskLog(folder / "decisions", files=UNSYNCED)) as log:
         stored = log.load()
