@@ -1,4 +1,4 @@
-"""Hard protos by chance: generated, imported and compared with google.protobuf, or refused in one line."""
+"""Random protos: compared with google.protobuf, or rejected with a source location."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_right(seed: int, tmp_path: Path) -> None:
-    """Every message has google.protobuf's bytes, and every rpc has its handler."""
+def test_random_protos_generate_code_that_matches_google_protobuf(seed: int, tmp_path: Path) -> None:
     protos = corpus(seed, hazards=False)
     generated = Generated(protos.files, tmp_path, f"corpus_{seed}")
     try:
@@ -47,8 +46,7 @@ def _check_services(protos: Corpus, generated: Generated) -> None:
 
 
 @pytest.mark.parametrize("seed", range(100, 112))
-def test_refused(seed: int, tmp_path: Path) -> None:
-    """What would be wrong is refused in a line that names file, line and column."""
+def test_random_invalid_protos_are_rejected_with_file_line_and_column(seed: int, tmp_path: Path) -> None:
     protos = corpus(seed, hazards=True)
     for name, text in protos.files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")

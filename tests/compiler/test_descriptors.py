@@ -1,4 +1,4 @@
-"""The descriptors beside generated stubs: what protoc said of the files, byte for byte but for the comments."""
+"""The file descriptors embedded beside generated stubs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import pytest
 from google.protobuf.descriptor_pb2 import FieldOptions, FileDescriptorProto, FileDescriptorSet
 
 from orbit_net.compiler import compile_protos
+from orbit_net.compiler.dependencies import closure
+from orbit_net.compiler.frontend.descriptors import read_descriptors
 
 
 def _by_protoc(files: list[str], directory: Path, out: Path) -> list[FileDescriptorProto]:
@@ -31,8 +33,9 @@ def _files(text: str) -> list[bytes]:
 
 
 @pytest.mark.slow
-def test_all_that_a_package_needs(load: Callable[[str], ModuleType], protos: Path, tmp_path: Path) -> None:
-    """A service has the files of its package and of everything they import, each after its imports."""
+def test_embedded_descriptors_match_protoc_and_include_all_imports_in_order(
+    load: Callable[[str], ModuleType], protos: Path, tmp_path: Path
+) -> None:
     names = ["acme/shop/v1/odd.proto", "acme/shop/v1/shop.proto"]
     described = load("acme.shop.v1.services").ShopBase().__descriptors__()
     expected = _by_protoc([str(protos / name) for name in names], protos, tmp_path / "set")
@@ -43,15 +46,13 @@ def test_all_that_a_package_needs(load: Callable[[str], ModuleType], protos: Pat
         assert set(FileDescriptorProto.FromString(data).dependency) <= set(list(parsed)[:number])
 
 
-def test_services_of_a_package_share_them(load: Callable[[str], ModuleType]) -> None:
-    """They are read once for all services of a package."""
+def test_services_of_one_package_share_their_descriptors(load: Callable[[str], ModuleType]) -> None:
     services = load("acme.shop.v1.services")
     assert services.IdleBase().__descriptors__() is services.ShopBase().__descriptors__()
 
 
 @pytest.mark.slow
-def test_defaults_that_were_written_stay(tmp_path: Path) -> None:
-    """What a file says although it is the default is told, too, and so are the options that only its users know."""
+def test_embedded_descriptors_keep_explicit_defaults_and_custom_options(tmp_path: Path) -> None:
     (tmp_path / "a.proto").write_text(
         """syntax = "proto3";
         package a;
@@ -72,8 +73,7 @@ def test_defaults_that_were_written_stay(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_stubs_do_not_read_them() -> None:
-    """Who does not use reflection does not pay: importing stubs, and serving them, leaves the descriptors alone."""
+def test_importing_and_serving_stubs_does_not_load_descriptors() -> None:
     script = (
         "import sys\nfrom orbit_net.proto.orbit.shared.services import HealthServiceBase\n"
         "from orbit_net.server import Server\nServer([HealthServiceBase()])\n"
@@ -81,3 +81,25 @@ def test_stubs_do_not_read_them() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert (done.stdout, done.stderr) == ("[]\n", "")
+
+
+def _names(*names, files):
+    descriptors = [FileDescriptorProto(name=n, dependency=d).SerializeToString() for n, d in files.items()]
+    return [file.name for file in closure(names, read_descriptors(descriptors))]
+
+
+FILES = {"base.proto": [], "left.proto": ["base.proto"], "right.proto": ["base.proto"], "top.proto": ["left.proto"]}
+
+
+def test_a_file_comes_after_all_that_it_imports():
+    """Imports of imports are there, once, in protoc's order; what nobody imports is not."""
+    assert _names("top.proto", files=FILES) == ["base.proto", "left.proto", "top.proto"]
+
+
+def test_shared_import_appears_once_in_the_dependency_closure():
+    assert _names("right.proto", "left.proto", files=FILES) == ["base.proto", "left.proto", "right.proto"]
+
+
+def test_an_import_that_protoc_did_not_name_is_left_out():
+    """A request to a plugin may leave out what it does not ask for."""
+    assert _names("a.proto", files={"a.proto": ["missing.proto"]}) == ["a.proto"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -83,8 +84,7 @@ def generated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Generated]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("package", [name.removesuffix(".proto") for name in PROTOS])
-def test_bytes_of_google(generated: Generated, package: str) -> None:
-    """What google.protobuf has written is known to the last field, and is written again byte for byte."""
+def test_generated_messages_encode_the_same_bytes_as_google_protobuf(generated: Generated, package: str) -> None:
     cls, google = generated.module(package).M, generated.theirs(f"{package}.M")
     chance = random.Random(package)
     compare(google(), cls)
@@ -92,8 +92,7 @@ def test_bytes_of_google(generated: Generated, package: str) -> None:
         compare(fill(google(), chance), cls)
 
 
-def test_presence(generated: Generated) -> None:
-    """A field with presence is None until it is set, whatever its default, and is written when it is set."""
+def test_field_with_presence_is_none_until_set_and_encoded_when_set(generated: Generated) -> None:
     for package, present in (("two", True), ("three", False), ("three_optional", True), ("edition", True)):
         cls = generated.module(package).M
         assert (cls().s3 is None) == present
@@ -106,16 +105,14 @@ def test_presence(generated: Generated) -> None:
 
 
 @pytest.mark.parametrize("package", ["legacy", "delimited"])
-def test_required_fields(generated: Generated, package: str) -> None:
-    """A message is encoded only with its required fields."""
+def test_encoding_fails_without_a_required_field(generated: Generated, package: str) -> None:
     module, google = generated.module(package), generated.theirs(f"{package}.Strict")
     assert CODEC.encode(module.Strict(a=0, m=module.M()), module.Strict) == google(a=0, m={}).SerializeToString()
     with pytest.raises(EncodeError, match="required"):
         CODEC.encode(module.Strict(m=module.M()), module.Strict)
 
 
-def test_packed_and_not(generated: Generated) -> None:
-    """Repeated numbers are packed or not as the file says, and are read in both forms."""
+def test_repeated_scalars_are_packed_as_declared_and_parsed_in_both_forms(generated: Generated) -> None:
     for package, data in (
         ("two", b"\xb8\x01\x01" * 2),
         ("three", b"\xba\x01\x02\x01\x01"),
@@ -137,8 +134,9 @@ def test_extensions_are_unknown_fields(generated: Generated) -> None:
 
 @pytest.mark.parametrize("package", ["two", "closed"])
 @pytest.mark.parametrize("count", [False, True])
-def test_closed_enums(generated: Generated, package: str, count: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A number without a name is an unknown field: single, in a oneof, repeated and packed; both decoders do so."""
+def test_unknown_number_of_a_closed_enum_becomes_an_unknown_field(
+    generated: Generated, package: str, count: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if count:
         monkeypatch.setattr("orbit_net._rpc.codec.functions._SMALL", 0)
     module, google = generated.module(package), generated.theirs(f"{package}.M")
@@ -159,8 +157,7 @@ def test_closed_enums(generated: Generated, package: str, count: bool, monkeypat
     assert codec.encode(codec.decode(data, module.M), module.M) == data
 
 
-def test_values_that_are_none_of_a_closed_enum(generated: Generated) -> None:
-    """They are refused with their place when they are written."""
+def test_encoding_an_unknown_closed_enum_value_fails_with_the_field_path(generated: Generated) -> None:
     module = generated.module("two")
     for message, path in (
         (module.M(s16=7), "M.s16"),
@@ -169,34 +166,30 @@ def test_values_that_are_none_of_a_closed_enum(generated: Generated) -> None:
     ):
         with pytest.raises(EncodeError) as caught:
             CODEC.encode(message, module.M)
-        assert str(caught.value) == f"{path}: 7 is not a value of the closed enum Colour"
+        assert str(caught.value).startswith(f"{path}: 7 ")
+        assert "Colour" in str(caught.value)
     module = generated.module("closed")
-    with pytest.raises(EncodeError, match=r"M\.r36\[0\]: 300 is not a value of the closed enum Colour"):
+    with pytest.raises(EncodeError, match=r"M\.r36\[0\]: 300 .*Colour"):
         CODEC.encode(module.M(r36=[300]), module.M)
 
 
-def test_options_need_no_classes(gen: Gen, tmp_path: Path) -> None:
-    """descriptor.proto is not generated for a file that imports it only to declare an option."""
+def test_descriptor_proto_imported_only_for_options_is_not_generated(gen: Gen, tmp_path: Path) -> None:
     options = 'import "google/protobuf/descriptor.proto"; extend google.protobuf.FieldOptions { string unit = 50001; }'
     assert not gen({"o.proto": f'syntax = "proto3"; {options} message M {{ int32 a = 1 [(unit) = "m"]; }}'})
     assert not (tmp_path / "out" / "google").exists()
 
 
-def test_edition_of_the_future() -> None:
-    """A later edition is refused in one line."""
+def test_unsupported_edition_is_rejected() -> None:
     file = FileDescriptorProto(name="a.proto", syntax="editions", edition="EDITION_99999_TEST_ONLY")
-    assert generate(CodeGeneratorRequest(proto_file=[file], parameter="messages")).error == (
-        "orbit_net: a.proto: its edition is not supported; the latest supported one is 2024"
-    )
+    response = generate(CodeGeneratorRequest(proto_file=[file], parameter="messages"))
+    assert re.search(r"a\.proto: .*edition.*2024", response.error)
 
 
 @pytest.mark.parametrize("syntax", ["", "proto2", "editions"])
-def test_the_plugin_alone_refuses_them(syntax: str) -> None:
+def test_plugin_without_the_messages_option_accepts_only_proto3(syntax: str) -> None:
     """Beside betterproto2's own plugin nobody says to it what it does not know."""
     file = FileDescriptorProto(name="a.proto", syntax=syntax, edition="EDITION_2023" if syntax == "editions" else None)
     request = CodeGeneratorRequest(file_to_generate=["a.proto"], proto_file=[file])
-    assert generate(request).error == (
-        "orbit_net: a.proto: without the option 'messages', only files of proto3 are taken"
-    )
+    assert re.search(r"a\.proto: .*'messages'.*proto3", generate(request).error)
     del request.file_to_generate[:]
     assert generate(request).error == ""

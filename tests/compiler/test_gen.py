@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from orbit_net.cli import main
-from orbit_net.compiler import CompileError, compile_protos
+from orbit_net.compiler import compile_protos
 
 ROOT = Path(__file__).parents[2]
 
@@ -21,13 +21,11 @@ def _gen(protos: Path, out: Path, *options: str) -> int:
 
 
 @pytest.mark.slow
-def test_committed_code_is_up_to_date(capsys: pytest.CaptureFixture[str]) -> None:
-    """What is committed under orbit_net/proto is what the protos give today."""
+def test_committed_generated_code_is_up_to_date(capsys: pytest.CaptureFixture[str]) -> None:
     assert _gen(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune", "--check") == 0, capsys.readouterr().err
 
 
-def test_second_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A run names the files that it changes, and the next one changes none."""
+def test_second_gen_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert _gen(protos, tmp_path) == 0
     names = set(capsys.readouterr().out.split())
     assert str(tmp_path / "acme" / "shop" / "v1" / "services.py") in names
@@ -35,8 +33,9 @@ def test_second_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.
     assert capsys.readouterr().out == ""
 
 
-def test_check_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """``--check`` fails with a line for each file that would change, and leaves all of them as they are."""
+def test_gen_check_lists_outdated_files_and_writes_nothing(
+    protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _gen(protos, tmp_path) == 0
     assert _gen(protos, tmp_path, "--check") == 0
     capsys.readouterr()
@@ -50,8 +49,7 @@ def test_check_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.Captu
     assert not missing.exists()
 
 
-def test_invalid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """An invalid file ends in its error and status 1, and nothing is written."""
+def test_gen_of_an_invalid_proto_exits_1_and_writes_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     broken = tmp_path / "broken.proto"
     broken.write_text('syntax = "proto3"; message M { Unknown field = 1; }', encoding="utf-8")
     assert _gen(tmp_path, tmp_path / "out") == 1
@@ -59,30 +57,21 @@ def test_invalid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
     assert not (tmp_path / "out").exists()
 
 
-def test_errors_of_the_plugin(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A name that no module can have ends in status 1, and nothing is written."""
+def test_gen_with_an_invalid_module_name_exits_1_and_writes_nothing(
+    protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _gen(protos, tmp_path / "out", "--module=not-a-name") == 1
     assert "module='not-a-name'" in capsys.readouterr().err
     assert not (tmp_path / "out").exists()
 
 
-def test_file_outside_the_proto_paths(tmp_path: Path) -> None:
-    """A file that is in none of the proto paths is refused."""
-    (tmp_path / "in").mkdir()
-    (tmp_path / "a.proto").write_text('syntax = "proto3";', encoding="utf-8")
-    with pytest.raises(CompileError, match=r"a\.proto"):
-        compile_protos([str(tmp_path / "a.proto")], [tmp_path / "in"])
-
-
-def test_comments_that_are_not_in_utf_8(tmp_path: Path) -> None:
-    """protoc lets them pass, and so do we: they are read as Latin-1."""
+def test_proto_comments_that_are_not_utf_8_are_read_as_latin_1(tmp_path: Path) -> None:
     text = 'syntax = "proto3"; package a;\n// café\nmessage M {}\n// é\nservice S {}'
     (tmp_path / "a.proto").write_text(text, encoding="latin-1")
     assert '"""é"""' in compile_protos([str(tmp_path)])["a/services.py"]
 
 
-def test_protos_that_apis_of_google_import(tmp_path: Path) -> None:
-    """They are found by the names that these APIs use, and what only compilers read is no module."""
+def test_common_google_api_imports_resolve_without_a_proto_path(tmp_path: Path) -> None:
     imports = ["api/annotations", "api/field_behavior", "longrunning/operations", "rpc/error_details", "type/latlng"]
     text = "".join(f'import "google/{name}.proto";' for name in imports)
     service = "message M {} service S { rpc Do(M) returns (google.longrunning.Operation); }"
@@ -95,8 +84,9 @@ def test_protos_that_apis_of_google_import(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_same_text_from_anywhere(protos: Path, tmp_path: Path, generated: dict[str, str]) -> None:
-    """Neither the working directory nor what lies in it, nor the hash seed, changes what is generated."""
+def test_generated_code_is_independent_of_working_directory_and_hash_seed(
+    protos: Path, tmp_path: Path, generated: dict[str, str]
+) -> None:
     (tmp_path / "ruff.toml").write_text("line-length = 40\nindent-width = 2\n", encoding="utf-8")
     (tmp_path / "__init__.py").touch()
     files = sorted(path.relative_to(protos).as_posix() for path in protos.rglob("*.proto"))

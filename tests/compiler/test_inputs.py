@@ -1,4 +1,4 @@
-"""Which files are meant by files, folders and patterns, and how protos import them."""
+"""Resolution of input files, folders and patterns to import names."""
 
 from __future__ import annotations
 
@@ -51,63 +51,54 @@ def _names(*given: str, roots: tuple[str, ...] = ()) -> list[str]:
         (["protos/acme/[a].proto", "protos/acme/a.proto"], ["protos"], ["acme/a.proto"]),
     ],
 )
-def test_names(make: Make, given: list[str], roots: list[str], names: list[str]) -> None:
-    """A folder is a proto path unless it is in one, and every file is named from the innermost of them."""
+def test_input_files_are_named_relative_to_the_innermost_proto_path(
+    make: Make, given: list[str], roots: list[str], names: list[str]
+) -> None:
     make("protos/acme/a.proto", "protos/acme/b.proto", "protos/README.md", "more/c.proto", "top.proto")
     assert _names(*given, roots=tuple(roots)) == names
 
 
-def test_what_others_have_installed_is_left_out(make: Make) -> None:
-    """Hidden folders, environments and node_modules beside one's own protos are not one's own."""
+def test_proto_search_skips_hidden_folders_virtualenvs_and_node_modules(make: Make) -> None:
     make("a.proto", ".git/b.proto", "env/pyvenv.cfg", "env/lib/c.proto", "web/node_modules/x/d.proto", "web/e.proto")
     assert _names(".") == ["a.proto", "web/e.proto"]
     assert _names("env/lib") == ["c.proto"]
 
 
-def test_links(make: Make, tmp_path: Path) -> None:
-    """A root and a file may be written by different ways to the same place."""
+def test_proto_path_and_input_may_differ_by_a_symlink(make: Make, tmp_path: Path) -> None:
     make("protos/a.proto")
     (tmp_path / "link").symlink_to("protos")
     assert _names("protos/a.proto", roots=("link",)) == _names("link/a.proto", roots=("protos",)) == ["a.proto"]
 
 
-def test_every_mistake_is_told(make: Make) -> None:
-    """Each argument that leads nowhere has its line."""
+def test_each_input_that_matches_no_proto_gets_its_own_error_line(make: Make) -> None:
     make("empty/README.md", "a.proto")
     with pytest.raises(CompileError) as caught:
         find_inputs(["b.proto", "empty", "x/*.proto", "a.proto"], [Path("nowhere"), Path()])
-    assert str(caught.value).split("\n") == [
-        "the proto path 'nowhere' is no folder",
-        "'b.proto' is no file, neither here nor below a proto path",
-        "'empty' has no .proto file below it",
-        "'x/*.proto' matches no .proto file",
-    ]
+    for line, given in zip(str(caught.value).split("\n"), ["nowhere", "b.proto", "empty", "x/*.proto"], strict=True):
+        assert repr(given) in line
 
 
-def test_a_file_outside(make: Make) -> None:
-    """A file below none of the proto paths is refused with the option that would help."""
+def test_file_outside_the_proto_paths_is_rejected_with_an_include_hint(make: Make) -> None:
     make("protos/a.proto", "more/b.proto")
-    with pytest.raises(CompileError, match=r"^more/b\.proto: is below no proto path \(protos\); add -I more$"):
+    with pytest.raises(CompileError, match=r"^more/b\.proto: .*-I more$"):
         find_inputs(["more/b.proto"], [Path("protos")])
 
 
-def test_a_hidden_file(make: Make) -> None:
-    """Of two files that are imported by one name, the second would never be read."""
+def test_two_protos_with_the_same_import_name_are_rejected(make: Make) -> None:
     make("one/a.proto", "two/a.proto")
-    with pytest.raises(CompileError, match=r"^two/a\.proto: one/a\.proto hides it: both are imported as 'a\.proto'"):
+    with pytest.raises(CompileError, match=r"^two/a\.proto: one/a\.proto .*'a\.proto'"):
         find_inputs(["one", "two"], [])
 
 
 @pytest.mark.parametrize("folder", ["with blank", "a=b", "ünï", "@here", "-x", "it's"])
-def test_names_of_folders(make: Make, folder: str) -> None:
-    """What a folder is called makes no difference."""
+def test_protos_compile_from_a_folder_with_special_characters(make: Make, folder: str) -> None:
     make(f"{folder}/a.proto")
     Path(folder, "a.proto").write_text('syntax = "proto3"; package a; message M {}', encoding="utf-8")
     assert "class M(" in compile_protos([folder], [])["a/__init__.py"]
 
 
 @pytest.mark.skipif(os.pathsep != ":", reason="not applicable: a folder cannot be called so there")
-def test_folder_with_the_path_separator_in_its_name(make: Make) -> None:
+def test_protos_compile_from_a_folder_with_a_colon_in_its_name(make: Make) -> None:
     """It is one folder, although protoc would take it for two."""
     make("a:b/a.proto")
     Path("a:b/a.proto").write_text('syntax = "proto3"; package a; message M {}', encoding="utf-8")

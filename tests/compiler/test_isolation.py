@@ -1,4 +1,4 @@
-"""What lies in the working directory is not run, the name of a file is no code, and all that is written is inside."""
+"""The generator runs no code from its inputs and writes only inside the output folder."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TRAPS = ("betterproto2_compiler", "google", "grpc", "grpc_tools", "jinja2", "jso
 
 @pytest.mark.slow
 @pytest.mark.parametrize("packages", ["", os.pathsep, os.curdir])
-def test_nothing_of_the_working_directory_is_imported(tmp_path: Path, packages: str) -> None:
+def test_gen_imports_nothing_from_the_working_directory(tmp_path: Path, packages: str) -> None:
     """Not even where PYTHONPATH has an entry that means 'here'."""
     sprung = tmp_path / "sprung"
     trap = f"open({str(sprung)!r}, 'a').write(__name__ + ' ')\n"
@@ -46,14 +46,14 @@ def test_nothing_of_the_working_directory_is_imported(tmp_path: Path, packages: 
 
 
 @pytest.mark.parametrize("name", ["a\nimport os#.proto", "a\r1 / 0#.proto", "\x1b[2Ja.proto", "a\u202eotorp.py.proto"])
-def test_a_file_name_is_no_code(gen: Callable[[dict[str, str]], str], name: str) -> None:
-    """It stands in the header of what is generated, so one with a line end, or what a terminal obeys, is refused."""
+def test_proto_file_name_with_control_characters_is_rejected(gen: Callable[[dict[str, str]], str], name: str) -> None:
+    """The name appears in the header of the generated code."""
     complaint = gen({name: PROTO})
     assert "has a character that cannot be printed" in complaint
     assert complaint.isprintable()
 
 
-def test_the_name_of_an_import_is_no_code(gen: Callable[[dict[str, str]], str]) -> None:
+def test_import_name_with_control_characters_is_rejected(gen: Callable[[dict[str, str]], str]) -> None:
     """The module of descriptors names the files that are imported as well."""
     assert "has a character" in gen({"b\n1#.proto": PROTO, "c.proto": 'syntax = "proto3"; import "b\\n1#.proto";'})
 
@@ -77,8 +77,7 @@ OUTSIDE = ["../x.py", "a/../../x.py", "/tmp/x.py", "away/x.py", "away/deep/x.py"
 
 
 @pytest.mark.parametrize("name", OUTSIDE)
-def test_nothing_is_written_outside(out: Path, name: str) -> None:
-    """A name that leads out, by itself or by a link, is refused before anything is written."""
+def test_output_path_that_escapes_the_output_folder_is_rejected(out: Path, name: str) -> None:
     before = sorted(out.parent.rglob("*"))
     for action in (write, differences):
         with pytest.raises(CompileError, match="outside"):
@@ -87,15 +86,13 @@ def test_nothing_is_written_outside(out: Path, name: str) -> None:
     assert (out / "kept.py").read_text("utf-8") == "kept"
 
 
-def test_links_that_stay_inside(out: Path, tmp_path: Path) -> None:
-    """They are as good as directories, and so is a link to the whole."""
+def test_symlinks_within_the_output_folder_are_followed(out: Path, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(out)
     assert write({"inside/x.py": "x", "a/../b.py": "x"}, tmp_path / "link") == ["a/../b.py", "inside/x.py"]
     assert (out / "real" / "x.py").read_text("utf-8") == "x"
 
 
-def test_pruning_stays_inside(out: Path) -> None:
-    """Links and what they lead to stay, also where they lead to what was generated."""
+def test_prune_does_not_follow_symlinks_out_of_the_output_folder(out: Path) -> None:
     (out.parent / "elsewhere" / "kept.py").write_text(MARK, encoding="utf-8")
     (out.parent / "elsewhere" / "__init__.py").write_text(MARK, encoding="utf-8")
     (out / "real" / "__init__.py").write_text(MARK, encoding="utf-8")
@@ -103,8 +100,9 @@ def test_pruning_stays_inside(out: Path) -> None:
     assert (out / "kept.py").read_text("utf-8") == (out / "away" / "__init__.py").read_text("utf-8") == MARK
 
 
-def test_the_command_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A package of generated code that is a link to somewhere else is a mistake with a text."""
+def test_gen_exits_1_if_a_package_folder_links_outside_the_output(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "a.proto").write_text(PROTO, encoding="utf-8")
     (tmp_path / "out").mkdir()
     (tmp_path / "victim").mkdir()
@@ -115,8 +113,8 @@ def test_the_command_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str])
 
 
 @pytest.mark.parametrize("syntax", ["", "proto3"])
-def test_the_plugin_says_what_can_be_printed(syntax: str) -> None:
-    """protoc shows the text of a refusal as it is."""
+def test_plugin_error_escapes_control_characters(syntax: str) -> None:
+    """protoc prints the error unchanged."""
     name = "a\x1b[2J.proto"
     request = CodeGeneratorRequest(file_to_generate=[name], proto_file=[FileDescriptorProto(name=name, syntax=syntax)])
     assert r"a\x1b[2J.proto" in generate(request).error

@@ -37,7 +37,7 @@ async def test_loaded_service_can_be_served_and_called(proto):
     assert b"demo.proto" in Greeter().__descriptors__()[-1]
 
 
-def test_modules_are_those_of_gen_and_nothing_is_left_behind(proto):
+def test_load_protos_matches_gen_and_leaves_no_files_or_import_hooks(proto):
     finders = list(sys.meta_path)
     protos = load_protos(proto, proto.parent, module="stubs")
     generated = compile_protos(["demo.proto"], module="stubs")

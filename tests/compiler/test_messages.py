@@ -23,8 +23,8 @@ GOLDEN = Path(__file__).parent / "golden"
 LEGACY = Path(__file__).parent / "user" / "protos" / "legacy.proto"
 
 
-def test_text_is_as_reviewed():
-    """TEST_ORBIT_NET_GOLDEN=write makes the current text the reviewed one."""
+def test_generated_messages_match_the_golden_file():
+    """TEST_ORBIT_NET_GOLDEN=write rewrites the golden file."""
     text = compile_protos([str(LEGACY)], [LEGACY.parent])["legacy/__init__.py"]
     if os.environ.get("TEST_ORBIT_NET_GOLDEN") == "write":
         (GOLDEN / "legacy_messages.txt").write_text(text, encoding="utf-8")
@@ -74,7 +74,7 @@ enum Same { SAME = 0; SAME_B = 1; }
 
 
 @pytest.mark.slow
-def test_names_are_those_of_the_plugin_of_betterproto2(tmp_path, monkeypatch):
+def test_generated_names_match_those_of_the_betterproto2_plugin(tmp_path, monkeypatch):
     (tmp_path / "names.proto").write_text(NAMES, encoding="utf-8")
     (tmp_path / "theirs").mkdir()
     monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)

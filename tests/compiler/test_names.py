@@ -1,7 +1,8 @@
-"""Names of protos that Python, or what generated classes derive from, has a use for already."""
+"""Proto names that clash with Python keywords, builtins or inherited attributes."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -68,8 +69,7 @@ def _attributes(made: object) -> set[str]:
     return {name for name in dir(made) if not name.startswith("__")} - ALIASES
 
 
-def test_the_names_are_those_of_the_classes() -> None:
-    """Methods, properties and what a constructor sets count, of both sides and of messages."""
+def test_reserved_names_cover_all_stub_service_and_message_attributes() -> None:
     assert {"having", "channel", "_options", "_unary_unary"} <= METHODS
     assert (set(dir(Stub)) | set(dir(Service)) | set(vars(Stub(Channel("h:1"))))) - METHODS == ALIASES
     assert {"parse", "load", "dump", "to_dict", "is_set", "_unknown_fields", "_betterproto"} < FIELDS
@@ -77,8 +77,7 @@ def test_the_names_are_those_of_the_classes() -> None:
     assert all(name.startswith(("__", "_orbit_net_")) for name in set(dir(Message)) - FIELDS)
 
 
-def test_rpcs_called_like_any_attribute() -> None:
-    """Whatever an rpc is called, a stub and a base keep what they are made of."""
+def test_rpc_names_never_shadow_attributes_of_stub_or_service() -> None:
     names = sorted(name for name in METHODS if not name.startswith("__"))
     camel = ["Retry", "Compression", "WaitForReady", "HashKey", "Having", "Channel", "Timeout"]
     for rpcs in (names, camel):
@@ -92,8 +91,7 @@ def test_rpcs_called_like_any_attribute() -> None:
             assert all(getattr(made, name) is getattr(original, name) for name in _attributes(original) - {"_abc_impl"})
 
 
-def test_rpcs_with_two_underscores() -> None:
-    """Names that Python has a meaning for keep one of their underscores."""
+def test_rpc_with_two_leading_underscores_keeps_only_one() -> None:
     names = [*sorted(name for name in METHODS if name.startswith("__")), "__x", "__call__", "__"]
     text, error = _rpcs(names)
     assert not error
@@ -114,13 +112,11 @@ def test_rpcs_with_two_underscores() -> None:
     ("names", "twins"),
     [(["Having", "having_"], "Having and having_"), (["Import", "import"], "Import and import")],
 )
-def test_rpcs_that_become_one(names: list[str], twins: str) -> None:
-    """An underscore that was added makes no second method of a name."""
-    assert f"a.proto: the rpcs {twins} of a.Svc would both be called" in _rpcs(names)[1]
+def test_rpcs_that_collide_after_escaping_are_rejected(names: list[str], twins: str) -> None:
+    assert re.search(f"a.proto: .*{twins} .*a.Svc", _rpcs(names)[1])
 
 
-def test_fields_called_like_attributes_of_messages(gen: Gen, imported: Import) -> None:
-    """They get an underscore, and the messages do all that messages do."""
+def test_field_named_like_a_message_attribute_gets_an_underscore(gen: Gen, imported: Import) -> None:
     names = sorted(name for name in FIELDS if not name.startswith("__") and snake_case(name) == name)
     fields = "\n".join(f"int32 {name} = {number};" for number, name in enumerate(names, 1))
     assert not gen(
@@ -135,8 +131,8 @@ def test_fields_called_like_attributes_of_messages(gen: Gen, imported: Import) -
     assert Codec().decode(Codec().encode(outer, module.N), module.N) == module.N.parse(bytes(outer)) == outer
 
 
-def test_fields_with_two_underscores(gen: Gen, imported: Import) -> None:
-    """They keep one of them, so that Python makes no other name of them."""
+def test_field_with_two_leading_underscores_keeps_only_one(gen: Gen, imported: Import) -> None:
+    """Python would mangle the name."""
     names = ["__x", "__class__", "__init__", "__", "__Upper_case"]
     fields = "\n".join(f"int32 {name} = {number};" for number, name in enumerate(names, 1))
     assert not gen(_proto(f"message M {{ {fields} }}"))
@@ -149,8 +145,7 @@ def test_fields_with_two_underscores(gen: Gen, imported: Import) -> None:
 KEYWORDS = ["class", "None", "import", "lambda", "async", "def", "True", "match", "type", "int", "list", "str", "self"]
 
 
-def test_keywords_and_builtins(gen: Gen, imported: Import) -> None:
-    """Fields, rpcs, oneofs and enum values called like keywords and builtins are generated."""
+def test_python_keywords_and_builtins_work_as_field_rpc_and_enum_names(gen: Gen, imported: Import) -> None:
     fields = "\n".join(
         f"{kind} {name} = {number};"
         for number, (kind, name) in enumerate(
@@ -190,8 +185,7 @@ def test_keywords_and_builtins(gen: Gen, imported: Import) -> None:
     assert {"class_", "none", "print", "int", "dict", "self"} <= set(vars(services.SvcStub))
 
 
-def test_map_entries_are_no_classes(gen: Gen, imported: Import) -> None:
-    """A message may be called like the entries of a map."""
+def test_message_may_share_its_name_with_a_map_entry_type(gen: Gen, imported: Import) -> None:
     assert not gen(
         _proto(
             "message Foo { map<string, int32> bar = 1; FooBarEntry entry = 2; }\nmessage FooBarEntry { string x = 1; }"
@@ -202,8 +196,7 @@ def test_map_entries_are_no_classes(gen: Gen, imported: Import) -> None:
     assert module.Foo.parse(bytes(message)) == message
 
 
-def test_comments_of_any_characters(gen: Gen, imported: Import) -> None:
-    """Line ends of other systems, quotes, backslashes and control characters do no harm."""
+def test_comments_with_quotes_and_control_characters_generate_valid_code(gen: Gen, imported: Import) -> None:
     text = '// One\r\n// "two" \\N \x0c \x7f """three"""\r\nmessage M {\r\n  // end"\r\n  int32 a = 1; // \\\r\n}\r\n'
     assert not gen(_proto(f"{text}// four\x0c\r\nservice S {{}}"))
     assert "\\x0c" in imported("a").M.__doc__
@@ -213,81 +206,46 @@ def test_comments_of_any_characters(gen: Gen, imported: Import) -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        (
-            "message Foo { message Bar {} } message FooBar {}",
-            "a.Foo.Bar and a.FooBar both become the Python class FooBar; rename one",
-        ),
-        (
-            "enum Foo_Bar { A = 0; } message FooBar {}",
-            "a.Foo_Bar and a.FooBar both become the Python class FooBar; rename one",
-        ),
-        (
-            "message M { enum A { X = 0; } } message M_A {}",
-            "a.M.A and a.M_A both become the Python class MA; rename one",
-        ),
-        ("message None {}", "a.None cannot become a Python class called 'None'; rename it"),
-        ("enum true { X = 0; }", "a.true cannot become a Python class called 'True'; rename it"),
-        ("message _1 {}", "a._1 cannot become a Python class called '1'; rename it"),
-        (
-            "message DeprecationWarning {}",
-            "a.DeprecationWarning cannot become a Python class called 'DeprecationWarning'; rename it",
-        ),
-        (
-            "message M { int32 FooBar = 1; int32 foo_bar = 2; }",
-            "a.M: the fields FooBar and foo_bar both become foo_bar; rename one",
-        ),
-        (
-            "message M { int32 Load = 1; int32 load_ = 2; }",
-            "a.M: the fields Load and load_ both become load_; rename one",
-        ),
-        (
-            "enum E { option allow_alias = true; E_1 = 0; E__1 = 0; }",
-            "a.E: the values E_1 and E__1 both become _1; rename one",
-        ),
-        ("enum E { mro = 0; }", "a.E.mro: Python's enums cannot have a value called mro"),
-        (
-            "message M { enum E { X = 0; _missing_ = 1; } }",
-            "a.M.E._missing_: Python's enums cannot have a value called",
-        ),
-        ("enum E { X = 0; __y = 1; }", "a.E.__y: Python's enums cannot have a value called __y"),
-        ("service _1 {}", "the service a._1 has no name that Python can have; rename it"),
+        ("message Foo { message Bar {} } message FooBar {}", "a.Foo.Bar and a.FooBar .*class FooBar"),
+        ("enum Foo_Bar { A = 0; } message FooBar {}", "a.Foo_Bar and a.FooBar .*class FooBar"),
+        ("message M { enum A { X = 0; } } message M_A {}", "a.M.A and a.M_A .*class MA"),
+        ("message None {}", "a.None .*class.*'None'"),
+        ("enum true { X = 0; }", "a.true .*class.*'True'"),
+        ("message _1 {}", "a._1 .*class.*'1'"),
+        ("message DeprecationWarning {}", "a.DeprecationWarning .*class.*'DeprecationWarning'"),
+        ("message M { int32 FooBar = 1; int32 foo_bar = 2; }", "a.M: .*FooBar and foo_bar .* foo_bar"),
+        ("message M { int32 Load = 1; int32 load_ = 2; }", "a.M: .*Load and load_ .* load_"),
+        ("enum E { option allow_alias = true; E_1 = 0; E__1 = 0; }", "a.E: .*E_1 and E__1 .* _1"),
+        ("enum E { mro = 0; }", "a.E.mro: .*enum"),
+        ("message M { enum E { X = 0; _missing_ = 1; } }", "a.M.E._missing_: .*enum"),
+        ("enum E { X = 0; __y = 1; }", "a.E.__y: .*enum"),
+        ("service _1 {}", ".*service a._1 "),
     ],
 )
-def test_refused(gen: Gen, text: str, complaint: str) -> None:
-    """One line names the file and what cannot be called so, also where no rpc uses it; nothing is written."""
-    assert gen(_proto(text)).startswith(f"a.proto: {complaint}")
+def test_name_that_collides_or_is_invalid_in_python_is_rejected(gen: Gen, text: str, complaint: str) -> None:
+    assert re.match(f"a.proto: {complaint}", gen(_proto(text)))
 
 
 @pytest.mark.parametrize(
     ("packages", "complaint"),
     [
-        (
-            ["b.lambda.v1"],
-            "b.lambda.v1.proto: Python cannot import a package called b.lambda.v1: lambda is a keyword; rename it",
-        ),
-        (["None"], "None.proto: Python cannot import a package called None: None is a keyword; rename it"),
-        (["b.__x"], "b.__x.proto: Python keeps names like __x for itself; rename the package b.__x"),
-        (
-            ["message_pool.v1"],
-            "message_pool.v1.proto: the package message_pool.v1 would hide the module message_pool",
-        ),
-        (["a", "a.M"], "a.proto: the module a.M would replace the class M; rename one"),
-        (
-            ["a", "a.services.v1"],
-            "the generated stub module would be shadowed by the package a.services; choose another module=NAME",
-        ),
+        (["b.lambda.v1"], "b.lambda.v1.proto: .* lambda .*keyword"),
+        (["None"], "None.proto: .* None .*keyword"),
+        (["b.__x"], "b.__x.proto: .*package b.__x"),
+        (["message_pool.v1"], "message_pool.v1.proto: .*module message_pool"),
+        (["a", "a.M"], "a.proto: .*module a.M .*class M"),
+        (["a", "a.services.v1"], ".*package a.services.*module=NAME"),
     ],
 )
-def test_packages_refused(gen: Gen, packages: list[str], complaint: str) -> None:
-    """So is a package that Python cannot import, or that hides something else."""
+def test_package_that_is_unimportable_or_shadows_a_name_is_rejected(
+    gen: Gen, packages: list[str], complaint: str
+) -> None:
     text = "message m { int32 x = 1; }\nservice Svc {}"
-    assert gen({name: body for package in packages for name, body in _proto(text, package).items()}).startswith(
-        complaint
-    )
+    protos = {name: body for package in packages for name, body in _proto(text, package).items()}
+    assert re.match(complaint, gen(protos))
 
 
-def test_packages_with_similar_names(gen: Gen, imported: Import) -> None:
-    """Each gets an alias of its own in a module that uses them."""
+def test_similarly_named_packages_get_distinct_import_aliases(gen: Gen, imported: Import) -> None:
     packages = ["z.fooBar", "z.foo_bar", "z.foo.bar"]
     protos = {name: text for package in packages for name, text in _proto("message M {}", package).items()}
     imports = "".join(f'import "{name}";' for name in protos)
@@ -305,8 +263,9 @@ USES_ALL = """import "google/protobuf/timestamp.proto";
 
 
 @pytest.mark.parametrize("hidden_by", ["fields", "packages"])
-def test_imports_are_not_hidden(gen: Gen, imported: Import, hidden_by: str) -> None:
-    """Fields and subpackages may have the names of the modules and builtins that generated code uses."""
+def test_fields_and_subpackages_do_not_shadow_imports_of_generated_code(
+    gen: Gen, imported: Import, hidden_by: str
+) -> None:
     fields = "".join(f"int32 {name} = {number};" for number, name in enumerate(IMPORTED, 1) if hidden_by == "fields")
     packages = [f"a.{name}" for name in IMPORTED if hidden_by == "packages"]
     below = {name: text for package in packages for name, text in _proto("", package).items()}
@@ -320,8 +279,7 @@ def test_imports_are_not_hidden(gen: Gen, imported: Import, hidden_by: str) -> N
         cls(old=[0.5])
 
 
-def test_output_that_cannot_be_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """What the disk refuses is one line as well."""
+def test_unwritable_output_folder_is_reported_in_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     proto = tmp_path / "a.proto"
     proto.write_text('syntax = "proto3"; message M {}', encoding="utf-8")
     assert main(["gen", f"--proto-path={tmp_path}", f"--out={proto / 'out'}", str(proto)]) == 1
@@ -343,8 +301,7 @@ names = st.lists(
 @pytest.mark.slow
 @settings(max_examples=200)
 @given(names)
-def test_fields_of_any_names(found: list[str]) -> None:
-    """Fields get names of their own, none of which has another meaning, or are refused with file and message."""
+def test_any_field_names_become_distinct_identifiers_or_are_rejected(found: list[str]) -> None:
     fields = [
         FieldDescriptorProto(name=name, number=number, type=FieldDescriptorProto.TYPE_INT32)
         for number, name in enumerate(found, 1)

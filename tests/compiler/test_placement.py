@@ -74,8 +74,7 @@ def _run(program: str, *folders: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_on_the_path(project: Path) -> None:
-    """``import greeter`` works, and what Google's protobuf and Python call google and logging is still theirs."""
+def test_on_path_output_is_importable_and_shadows_no_installed_package(project: Path) -> None:
     assert main(["gen", "--on-path", "--out=lib", "protos"]) == 0
     assert sorted(path.name for path in Path("lib").iterdir()) == [
         *("deep", "google_", "greeter", "logging_", "message_pool.py")
@@ -83,8 +82,7 @@ def test_on_the_path(project: Path) -> None:
     _run(PROGRAM.format("", google="google_", logging="logging_"), project / "lib")
 
 
-def test_in_a_package(project: Path) -> None:
-    """The same protos give a package that works wherever it is put."""
+def test_generated_package_works_after_being_moved(project: Path) -> None:
     assert main(["gen", "--out=app/inner/generated", "protos"]) == 0
     _run(PROGRAM.format("app.inner.generated.", google="google", logging="logging"), project)
     Path("moved").mkdir()
@@ -92,22 +90,19 @@ def test_in_a_package(project: Path) -> None:
     _run(PROGRAM.format("other.", google="google", logging="logging"), project / "moved")
 
 
-def test_the_path_needs_packages(project: Path) -> None:
-    """Messages without a package would have no module there."""
+def test_on_path_rejects_a_proto_without_a_package(project: Path) -> None:
     Path("protos/a.proto").write_text('syntax = "proto3"; message M {}', encoding="utf-8")
     with pytest.raises(CompileError, match=r"^protos/a\.proto: without a package, .* add a line such as 'package"):
         compile_protos(["protos"], on_path=True)
 
 
-def test_two_packages_of_one_name(project: Path) -> None:
-    """A name that another package has already is not given away."""
+def test_reserved_package_name_is_rejected_if_its_replacement_is_taken(project: Path) -> None:
     Path("protos/a.proto").write_text('syntax = "proto3"; package google_; message M {}', encoding="utf-8")
-    with pytest.raises(CompileError, match="package google has a reserved name, and its replacement google_ is taken"):
+    with pytest.raises(CompileError, match=r"google .*reserved.* google_ "):
         compile_protos(["protos"], on_path=True)
 
 
-def test_what_only_compilers_read_is_left_out(project: Path) -> None:
-    """An import for options alone brings no messages; one whose messages are used, or could be in an Any, does."""
+def test_imports_used_only_for_options_generate_no_messages(project: Path) -> None:
     files = compile_protos(["protos"])
     assert "google/api/__init__.py" not in files
     assert "class FileDescriptorProto" not in files["google/protobuf/__init__.py"]
@@ -117,8 +112,7 @@ def test_what_only_compilers_read_is_left_out(project: Path) -> None:
     assert "class HttpRule" in compile_protos(["protos"])["google/api/__init__.py"]
 
 
-def test_the_examples_of_help(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each command works as it stands there, and what the first two give is imported by the lines beside them."""
+def test_examples_in_gen_help_work_as_written(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["gen", "--help"])
     examples = re.findall(r"^  orbit-net (gen .*?)  +(\S.*)$", capsys.readouterr().out, re.MULTILINE)

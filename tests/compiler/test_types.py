@@ -46,23 +46,20 @@ def _run(project: Path, *command: str, **environment: str) -> str:
     return done.stdout + done.stderr
 
 
-def test_the_program_runs(project: Path) -> None:
-    """It calls every kind of method, without a warning."""
+def test_sample_project_with_generated_code_runs_without_warnings(project: Path) -> None:
     path = os.pathsep.join(filter(None, ["lib", os.environ.get("PYTHONPATH")]))
     said = _run(project, sys.executable, "-W", "error", "shop.py", PYTHONPATH=path)
     assert said.splitlines() == ["bike 3 {}", "[('USED', 'wheel', {1: <Color.RED: 1>})]", "2", "True", "['bike']"]
 
 
-def test_mypy(project: Path) -> None:
-    """mypy finds nothing in the program, nor in what was generated."""
+def test_generated_code_passes_strict_mypy(project: Path) -> None:
     path = os.pathsep.join([*SOURCE, "lib"] if (project / "lib").exists() else SOURCE)
     options = ["--strict", "--warn-unreachable", "--config-file=", f"--cache-dir={project / '.cache'}"]
     said = _run(project, sys.executable, "-m", "mypy", *options, ".", MYPYPATH=path)
     assert said.startswith("Success: no issues found in ")
 
 
-def test_pyright(project: Path) -> None:
-    """Nor does pyright, where it is installed."""
+def test_generated_code_passes_strict_pyright(project: Path) -> None:
     pyright = node_tool("pyright")
     settings = {"typeCheckingMode": "strict", "include": ["."], "extraPaths": [*SOURCE, "lib"]}
     (project / "pyrightconfig.json").write_text(json.dumps(settings), encoding="utf-8")

@@ -45,16 +45,16 @@ def compare_folder(peer, root, *others):
 
 
 @pytest.mark.parametrize(("folder", "at_least"), [("protos", 20), ("tests", 10), ("docs", 1)])
-def test_our_files(peer, folder, at_least):
+def test_repository_protos_compile_to_the_same_descriptors_as_with_protoc(peer, folder, at_least):
     assert compare_folder(peer, ROOT / folder, SITE) >= at_least
 
 
-def test_files_of_installed_packages(peer):
+def test_installed_protos_compile_to_the_same_descriptors_as_with_protoc(peer):
     """Among them are googleapis-common-protos and protobuf's own files."""
     assert compare_folder(peer, SITE) >= 70
 
 
-def test_files_of_the_conformance_suite(peer, monkeypatch):
+def test_conformance_protos_compile_to_the_same_descriptors_as_with_protoc(peer, monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "scripts")
     from conformance.runner import Unavailable, find
 
@@ -84,7 +84,7 @@ def mutated(source, random):
 
 
 @pytest.mark.parametrize("name", ["two", "three", "e2023", "e2024"])
-def test_mutated_files_get_the_same_verdict(peer, tmp_path, name):
+def test_mutated_protos_get_the_same_verdict_as_from_protoc(peer, tmp_path, name):
     source, random, verdicts = (SAMPLES / f"{name}.proto").read_text("utf-8"), Random(f"{SEED} {name}"), set()
     for _ in range(200):
         (tmp_path / "test.proto").write_text(mutated(source, random), "utf-8")

@@ -1,4 +1,4 @@
-"""What the compiler makes of valid, invalid and oddly saved files. Needs no protoc."""
+"""Parsing of valid, invalid and unusually encoded proto files. Needs no protoc."""
 
 import re
 
@@ -36,7 +36,7 @@ def test_invalid_file_is_rejected_with_a_position(read, source, reason):
     assert 0 < column <= len(source.splitlines()[line - 1]) + 1
 
 
-def test_defaults_groups_and_comments(read):
+def test_proto2_defaults_groups_and_comments_reach_the_descriptor(read):
     file = read((SAMPLES / "two.proto").read_bytes())
     item = file.message_type[0]
     assert [field.default_value for field in item.field[:9]] == [
@@ -62,7 +62,7 @@ def test_custom_options_are_encoded(read):
     assert [oneof.name for oneof in file.message_type[0].oneof_decl] == ["kind", "_limit"]
 
 
-def test_editions(read):
+def test_edition_features_and_option_imports_reach_the_descriptor(read):
     assert read((SAMPLES / "e2023.proto").read_bytes()).options.features.enum_type == 2
     file = read((SAMPLES / "e2024.proto").read_bytes())
     assert (file.dependency, file.option_dependency) == (["shared.proto"], ["three.proto"])
@@ -79,7 +79,7 @@ def test_all_syntax_errors_are_reported_in_one_run(read):
     assert [error[:2] for error in errors(read, source)] == [(3, 9), (4, 3), (5, 12), (7, 6)]
 
 
-def test_file_that_is_no_text_gives_a_bounded_list(read):
+def test_binary_proto_file_reports_at_most_100_errors(read):
     found = errors(read, b"a\x01\n" * 1000)
     assert (len(found), found[-1][2]) == (101, "and 900 more errors")
 
@@ -91,7 +91,7 @@ def test_extreme_option_value_is_an_error(read, value):
     assert re.search("nested more than 64|expected an integer", text)
 
 
-def test_long_chain_of_imports(read, tmp_path):
+def test_chain_of_1200_imports_compiles(read, tmp_path):
     for number in range(1200):
         (tmp_path / f"{number}.proto").write_text(f'import "{number + 1}.proto";' * (number < 1199))
     assert read('import "0.proto";').dependency == ["0.proto"]
