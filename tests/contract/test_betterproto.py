@@ -55,21 +55,17 @@ async def serving(relay, served=None, **options):
 # --- the four kinds --------------------------------------------------------------------------------
 
 
-async def test_unary(relay):
-    """A unary call carries its message and its reply."""
+async def test_betterproto_unary_call_returns_its_response(relay):
     async with serving(relay) as (_, _, stub):
         assert await stub.say(relay.Note(text="ünï", number=-7)) == relay.Reply(text="ÜNÏ", number=-7)
 
 
-async def test_empty_message(relay):
-    """A message without any field set takes no bytes and arrives."""
+async def test_betterproto_empty_message_round_trips(relay):
     async with serving(relay) as (_, _, stub):
         assert await stub.say(relay.Note()) == relay.Reply()
 
 
-async def test_nested_message(relay):
-    """Maps, repeated fields and nested messages arrive whole."""
-
+async def test_betterproto_maps_and_nested_messages_round_trip(relay):
     class Relay(service(relay)):
         async def say(self, note):
             return relay.Reply(notes={tag: relay.Note(text=tag, tags=note.tags) for tag in note.tags})
@@ -79,23 +75,19 @@ async def test_nested_message(relay):
         assert reply.notes["b"] == relay.Note(text="b", tags=["a", "b"])
 
 
-async def test_server_streaming(relay):
-    """All replies of a server-streaming call arrive in order."""
+async def test_betterproto_server_stream_delivers_all_responses_in_order(relay):
     async with serving(relay) as (_, _, stub):
         assert [reply.number async for reply in stub.count(relay.Note(number=300))] == list(range(300))
         assert [reply async for reply in stub.count(relay.Note())] == []
 
 
-async def test_client_streaming_from_list(relay):
-    """A client-streaming call takes a plain iterable, an empty one too."""
+async def test_betterproto_client_stream_accepts_a_list(relay):
     async with serving(relay) as (_, _, stub):
         assert (await stub.sum([relay.Note(number=number) for number in range(100)])).number == 4950
         assert (await stub.sum([])).number == 0
 
 
-async def test_client_streaming_from_generator(relay):
-    """A client-streaming call takes an async generator."""
-
+async def test_betterproto_client_stream_accepts_an_async_generator(relay):
     async def notes():
         for number in range(10):
             yield relay.Note(number=number)
@@ -104,15 +96,13 @@ async def test_client_streaming_from_generator(relay):
         assert (await stub.sum(notes())).number == 45
 
 
-async def test_full_duplex_from_list(relay):
-    """A full-duplex call takes a plain iterable."""
+async def test_betterproto_bidi_call_accepts_a_list(relay):
     async with serving(relay) as (_, _, stub):
         replies = stub.chat([relay.Note(number=number) for number in range(300)])
         assert [reply.number async for reply in replies] == list(range(300))
 
 
-async def test_many_calls_at_once(relay, anyio_backend_name):
-    """Calls of all kinds share one connection."""
+async def test_concurrent_betterproto_calls_of_all_kinds_succeed(relay, anyio_backend_name):
     async with serving(relay) as (_, _, stub), anyio.create_task_group() as tasks:
 
         async def one(number):
@@ -125,8 +115,7 @@ async def test_many_calls_at_once(relay, anyio_backend_name):
             tasks.start_soon(one, number)
 
 
-async def test_interceptors(relay):
-    """Those of the channel and of the server see each message of each kind, and the end of each call."""
+async def test_interceptors_see_every_message_and_status_of_betterproto_calls(relay):
     seen = {"client": [], "server": []}
 
     def watching(side):
@@ -164,8 +153,7 @@ async def test_interceptors(relay):
 # --- full duplex -----------------------------------------------------------------------------------
 
 
-async def test_ping_pong(relay):
-    """Each request of a full-duplex call may depend on the reply before it."""
+async def test_betterproto_bidi_request_can_depend_on_the_previous_response(relay):
     answers, questions = anyio.create_memory_object_stream(1)
 
     async def notes():
@@ -184,9 +172,7 @@ async def test_ping_pong(relay):
         assert seen == [2**power for power in range(21)]
 
 
-async def test_server_speaks_first(relay):
-    """The first reply arrives before the first request was made."""
-
+async def test_betterproto_bidi_response_can_precede_the_first_request(relay):
     class Relay(service(relay)):
         async def chat(self, notes):
             yield relay.Reply(text="hello")
@@ -212,9 +198,7 @@ class _Broken(Exception):
 
 
 @pytest.mark.parametrize("kind", ["async", "sync"])
-async def test_failing_requests_reach_the_caller(relay, kind, count_tasks):
-    """What the request iterator of a full-duplex call raises is raised by the iteration over its replies."""
-
+async def test_bidi_request_iterator_exception_reaches_the_caller(relay, kind, count_tasks):
     async def asynchronous():
         yield relay.Note(number=1)
         raise _Broken("out of notes")
@@ -236,9 +220,7 @@ async def test_failing_requests_reach_the_caller(relay, kind, count_tasks):
 @pytest.mark.parametrize(
     "error", [RpcError(Status.NOT_FOUND, "no more"), LocalProtocolError("broken")], ids=["rpc", "local"]
 )
-async def test_failing_requests_may_raise_our_own_errors(relay, error):
-    """An error of this library that the request iterator raises reaches the caller as itself, too."""
-
+async def test_library_error_from_a_request_iterator_reaches_the_caller_unchanged(relay, error):
     async def notes():
         yield relay.Note(number=1)
         raise error
@@ -250,8 +232,7 @@ async def test_failing_requests_may_raise_our_own_errors(relay, error):
         assert str(caught.value) == str(error)
 
 
-async def test_failing_requests_of_client_streaming(relay):
-    """What the request iterator of a client-streaming call raises is raised by the call, and the server is told."""
+async def test_client_stream_iterator_exception_is_raised_and_cancels_the_handler(relay):
     begun, cancelled = anyio.Event(), anyio.Event()
 
     class Relay(service(relay)):
@@ -273,8 +254,7 @@ async def test_failing_requests_of_client_streaming(relay):
         await cancelled.wait()
 
 
-async def test_wrong_request_type_reaches_the_caller(relay):
-    """A request of the wrong type is an error of the caller, in each kind of call, and the channel works on."""
+async def test_wrong_request_type_raises_and_leaves_the_channel_usable(relay):
     async with serving(relay) as (_, _, stub):
         with pytest.raises(Exception, match="Note"):
             await stub.sum([relay.Reply()])
@@ -372,9 +352,7 @@ async def test_abandoned_replies_cancel_the_handler(relay, count_tasks):
         await tasks.settle()
 
 
-async def test_endless_requests_end_with_the_call(relay, count_tasks):
-    """A server that answers early ends the call while requests are still being sent, and the sender stops."""
-
+async def test_endless_request_iterator_stops_when_the_server_ends_the_call(relay, count_tasks):
     class Relay(service(relay)):
         async def chat(self, notes):
             async for note in notes:
@@ -394,8 +372,7 @@ async def test_endless_requests_end_with_the_call(relay, count_tasks):
         await tasks.settle()
 
 
-async def test_waiting_requests_end_with_the_call(relay, count_tasks):
-    """A request iterator that waits for ever does not outlive the call."""
+async def test_blocked_request_iterator_is_cancelled_when_the_call_ends(relay, count_tasks):
     stopped = anyio.Event()
 
     class Relay(service(relay)):
@@ -417,8 +394,7 @@ async def test_waiting_requests_end_with_the_call(relay, count_tasks):
         await tasks.settle()
 
 
-async def test_back_pressure(relay):
-    """Requests are asked for only as fast as the server takes them."""
+async def test_slow_server_applies_backpressure_to_the_request_iterator(relay):
     made = 0
     proceed = anyio.Event()
 
@@ -451,8 +427,7 @@ async def test_back_pressure(relay):
 
 @pytest.mark.parametrize("kind", ["say", "count", "sum", "chat"])
 @pytest.mark.parametrize("option", ["timeout", "deadline"])
-async def test_deadline_fires(relay, kind, option):
-    """A timeout or a deadline ends each kind of call with DEADLINE_EXCEEDED, and the handler is cancelled."""
+async def test_deadline_fails_each_betterproto_rpc_kind_and_cancels_the_handler(relay, kind, option):
     begun, cancelled = anyio.Event(), anyio.Event()
 
     async def wait():
@@ -534,9 +509,7 @@ async def test_metadata_and_deadline_reach_the_handler(relay, kind):
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_options_of_the_stub(relay):
-    """Metadata and timeout given to the stub hold for each call, and one given to the call wins."""
-
+async def test_stub_timeout_and_metadata_apply_unless_the_call_overrides_them(relay):
     class Relay(service(relay)):
         async def say(self, note):
             call = current_call()
@@ -557,9 +530,7 @@ async def test_options_of_the_stub(relay):
 
 
 @pytest.mark.parametrize("kind", ["say", "count", "sum", "chat"])
-async def test_error_of_the_handler(relay, kind):
-    """A GRPCError raised in a handler of each kind reaches the caller with status, message and details."""
-
+async def test_betterproto_handler_error_reaches_the_caller_with_its_details(relay, kind):
     def fail():
         raise grpclib.GRPCError(Status.FAILED_PRECONDITION, "nö: 100 %\n", b"\x01details")
 
@@ -586,9 +557,7 @@ async def test_error_of_the_handler(relay, kind):
         assert caught.value.details == b"\x01details"
 
 
-async def test_error_after_replies(relay):
-    """Replies that were sent before the handler failed arrive before the error."""
-
+async def test_responses_sent_before_a_handler_error_arrive_first(relay):
     class Relay(service(relay)):
         async def count(self, note):
             yield relay.Reply(number=1)
@@ -603,8 +572,7 @@ async def test_error_after_replies(relay):
         assert caught.value.status is Status.DATA_LOSS
 
 
-async def test_details_as_messages(relay):
-    """With grpclib's codec for status details, a list of protobuf messages goes from handler to caller."""
+async def test_grpclib_details_codec_carries_messages_from_handler_to_caller(relay):
     from google.rpc.error_details_pb2 import ErrorInfo
 
     class Relay(service(relay)):
@@ -617,8 +585,7 @@ async def test_details_as_messages(relay):
         assert caught.value.details == [ErrorInfo(reason="TEST", domain="relay")]
 
 
-async def test_method_not_overridden(relay):
-    """Methods that a service leaves out answer UNIMPLEMENTED."""
+async def test_betterproto_method_without_an_override_returns_unimplemented(relay):
     async with serving(relay, relay.RelayBase) as (_, _, stub):
         for kind in ("say", "count", "sum", "chat"):
             with pytest.raises(grpclib.GRPCError) as caught:
@@ -641,9 +608,7 @@ async def test_exception_of_the_handler_stays_on_the_server(relay, caplog):
     assert "secret" in caplog.text
 
 
-async def test_abort_and_trailing_metadata(relay):
-    """current_call() ends the call from anywhere below the handler, with trailing metadata."""
-
+async def test_abort_sends_its_status_and_trailing_metadata(relay):
     class Relay(service(relay)):
         async def say(self, note):
             current_call().abort(Status.NOT_FOUND, "nobody", metadata={"key": "value"})
@@ -658,8 +623,7 @@ async def test_abort_and_trailing_metadata(relay):
 # --- the replaced method ---------------------------------------------------------------------------
 
 
-async def test_replacement_is_idempotent(relay):
-    """Making many channels replaces the stub's method once."""
+async def test_betterproto_stub_is_patched_only_once(relay):
     base = relay.RelayStub.__mro__[1]
     Channel("localhost:1")
     replaced = base._stream_stream
@@ -684,8 +648,7 @@ async def test_patched_stubs_give_the_results_of_the_original_methods(relay, mon
         assert await results(stub) == patched
 
 
-async def test_other_channels_keep_their_method(relay):
-    """A stub on a channel that is not ours runs betterproto's own code."""
+async def test_betterproto_stub_on_a_foreign_channel_runs_its_original_code(relay):
     asked = []
 
     class Stream:
@@ -713,14 +676,11 @@ async def test_other_channels_keep_their_method(relay):
     assert asked == [("/relay.v1.Relay/Chat", options), ("/relay.v1.Relay/Sum", options)]
 
 
-async def test_stub_imported_after_the_channel():
-    """Both packages are patched by the time a channel is entered, whichever came first."""
+async def test_betterproto2_stub_base_class_is_patched():
     assert hasattr(betterproto2.grpclib.grpclib_client.ServiceStub._stream_stream, "__wrapped__")
 
 
-async def test_on_a_pool(relay):
-    """A generated stub takes what a pool gives like a channel, all four kinds of call included."""
-
+async def test_betterproto_stub_makes_all_rpc_kinds_over_a_connection_pool(relay):
     async def notes():
         for number in (1, 2):
             yield relay.Note(number=number)
@@ -738,8 +698,9 @@ async def test_on_a_pool(relay):
 
 @pytest.mark.parametrize("kind", ["waits", "endless", "plain"])
 @pytest.mark.parametrize("refused", [False, True])
-async def test_answer_before_the_end_of_the_requests(relay, kind, refused, count_tasks, monkeypatch):
-    """A client-streaming call ends with its response whatever its iterator does, and the iterator is closed."""
+async def test_early_response_ends_a_client_stream_and_closes_its_iterator(
+    relay, kind, refused, count_tasks, monkeypatch
+):
     monkeypatch.setattr("orbit_net._rpc.client.call._GRACE", HANG)
     closed = []
 
@@ -783,15 +744,3 @@ async def test_answer_before_the_end_of_the_requests(relay, kind, refused, count
             assert (await stub.sum(notes)).number == 7
         assert closed == [kind]
         await tasks.settle()
-
-
-async def test_failing_requests_of_a_client_streaming_call(relay):
-    """What the iterator of the requests raises is what the caller sees."""
-
-    async def notes():
-        yield relay.Note()
-        raise _Broken("mine")
-
-    async with serving(relay) as (_, _, stub):
-        with pytest.raises(_Broken, match="mine"):
-            await stub.sum(notes())

@@ -1,4 +1,4 @@
-"""Stubs of other generators serve code that blocks, as they are: ``orbit_net.sync.blocking``."""
+"""``orbit_net.sync.blocking`` with the stubs of other generators."""
 
 from __future__ import annotations
 
@@ -22,9 +22,7 @@ def serving(served, stub):
             yield sync.blocking(stub, channel)
 
 
-def test_betterproto(relay):
-    """Replies, iterators of replies, and iterables of requests that may block."""
-
+def test_blocking_wrapper_makes_all_rpc_kinds_with_a_betterproto_stub(relay):
     class Relay(relay.RelayBase):
         async def say(self, note):
             if not note.text:
@@ -62,9 +60,7 @@ def test_betterproto(relay):
         assert stub.sum([relay.Note(number=4)]).number == 4
 
 
-def test_grpclib_plugin(plugin):
-    """Whose methods take lists, and give lists."""
-
+def test_blocking_wrapper_makes_all_rpc_kinds_with_a_grpclib_stub(plugin):
     class Relay(plugin.RelayBase):
         async def Say(self, stream):  # noqa: N802
             await stream.send_message(plugin.Reply(text=(await stream.recv_message()).text.upper()))

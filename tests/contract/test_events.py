@@ -66,8 +66,7 @@ def names(events):
     return [type(event).__name__ for event in events]
 
 
-async def test_events_of_a_channel(plugin):
-    """A unary call shows a channel's listeners its request, message, headers, reply and trailers, in this order."""
+async def test_channel_dispatches_grpclib_events_in_order(plugin):
     async with connected(plugin) as (_, channel, stub):
         kinds = (SendRequest, SendMessage, RecvInitialMetadata, RecvMessage, RecvTrailingMetadata)
         events = record(channel, *kinds)
@@ -81,8 +80,7 @@ async def test_events_of_a_channel(plugin):
     assert trailers.status is Status.OK
 
 
-async def test_events_of_a_server(plugin):
-    """A unary call shows a server's listeners its request, message, headers, reply and trailers, in grpclib's order."""
+async def test_server_dispatches_grpclib_events_in_order(plugin):
     async with connected(plugin) as (server, _, stub):
         kinds = (RecvRequest, RecvMessage, SendInitialMetadata, SendMessage, SendTrailingMetadata)
         events = record(server, *kinds)
@@ -98,8 +96,7 @@ async def test_events_of_a_server(plugin):
     assert by_kind[SendTrailingMetadata].status is Status.OK
 
 
-async def test_every_message_of_a_stream(plugin):
-    """Each message of a full-duplex call is one event on each side."""
+async def test_each_streamed_message_is_one_grpclib_event_on_each_side(plugin):
     async with connected(plugin) as (server, channel, stub):
         there = record(server, RecvMessage, SendMessage)
         here = record(channel, SendMessage, RecvMessage)
@@ -108,9 +105,7 @@ async def test_every_message_of_a_stream(plugin):
 
 
 @pytest.mark.parametrize("sent", ["raised", "sent"])
-async def test_trailers_of_an_error(plugin, sent):
-    """An error that a handler raises or sends is shown on both sides, and its trailing metadata may be changed."""
-
+async def test_listeners_see_an_error_status_and_can_change_its_trailers(plugin, sent):
     async def fail(stream):
         await stream.recv_message()
         if sent == "raised":
@@ -133,9 +128,7 @@ async def test_trailers_of_an_error(plugin, sent):
     assert here[0].metadata["added"] == "yes"
 
 
-async def test_trailers_of_a_failing_handler(plugin):
-    """An exception of a handler is shown as the UNKNOWN that the client gets."""
-
+async def test_listener_sees_a_handler_exception_as_status_unknown(plugin):
     async def fail(stream):
         raise ValueError("secret")
 
@@ -238,9 +231,7 @@ async def test_listener_wraps_the_handler(plugin):
     assert seen == ["before", "yes", "after"]
 
 
-async def test_listener_refuses_a_request(plugin):
-    """A GRPCError raised by a listener of RecvRequest is the answer, and the handler does not run."""
-
+async def test_error_raised_by_a_request_listener_rejects_the_call(plugin):
     async def answer(stream):
         pytest.fail("the handler must not run")
 
@@ -254,9 +245,7 @@ async def test_listener_refuses_a_request(plugin):
     assert (caught.value.status, caught.value.message) == (Status.UNAUTHENTICATED, "who are you?")
 
 
-async def test_interrupted_event(plugin):
-    """A listener that interrupts an event hides it from the listeners after it."""
-
+async def test_interrupted_event_skips_later_listeners(plugin):
     async def interrupt(event):
         event.interrupt()
 

@@ -1,4 +1,4 @@
-"""What goes wrong with grpclib 0.4.9 does not go wrong here: a section for each defect, shown by a hand-made peer."""
+"""Regression tests for known bugs of grpclib 0.4.9, one section each, against a raw HTTP/2 peer."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ async def calm_down(peer):
 # --- 1: an unknown frame type closes the connection ------------------------------------------------
 
 
-async def test_1_unknown_frames_to_a_server():
+async def test_server_ignores_unknown_frame_types():
     """RFC 9113 §5.5: a server ignores frames of unknown types, on the connection and within a call."""
     async with against_server() as (_, peer, _):
         headers, data = call(peer, 1, message(b"hello"))
@@ -139,7 +139,7 @@ async def test_1_unknown_frames_to_a_server():
         await still_works(peer, 3)
 
 
-async def test_1_unknown_frames_to_a_client():
+async def test_client_ignores_unknown_frame_types():
     """RFC 9113 §5.5: a client ignores frames of unknown types, on the connection and within a call."""
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
@@ -153,7 +153,7 @@ async def test_1_unknown_frames_to_a_client():
 # --- 2: a compressed message gives UNKNOWN ---------------------------------------------------------
 
 
-async def test_2_compressed_request():
+async def test_request_with_an_unsupported_encoding_gets_unimplemented():
     """A request whose encoding we do not have is UNIMPLEMENTED, and the answer tells what we have (compression.md)."""
     async with against_server() as (_, peer, _):
         await peer.send(*call(peer, 1, message(b"\x1f\x8b", flag=1), grpc_encoding="snappy"))
@@ -163,7 +163,7 @@ async def test_2_compressed_request():
         await still_works(peer, 3)
 
 
-async def test_2_compressed_request_without_encoding():
+async def test_compressed_request_without_an_encoding_gets_internal():
     """A message flagged as compressed in a call without an encoding is INTERNAL (compression.md)."""
     async with against_server() as (_, peer, _):
         await peer.send(*call(peer, 1, message(b"\x1f\x8b", flag=1)))
@@ -172,8 +172,7 @@ async def test_2_compressed_request_without_encoding():
 
 
 @pytest.mark.parametrize("encoding", [[], [("grpc-encoding", "gzip")]], ids=["unannounced", "gzip"])
-async def test_2_compressed_reply(encoding):
-    """A compressed reply without an encoding, or cut short, is INTERNAL at the client, and the connection lives."""
+async def test_undecodable_compressed_response_fails_only_its_call_with_internal(encoding):
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
         peer = await network.accept()
@@ -192,8 +191,7 @@ async def test_2_compressed_reply(encoding):
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 9])
-async def test_3_truncated_request(size):
-    """A request that ends inside a message, or inside its prefix, is INTERNAL, and the connection lives."""
+async def test_truncated_request_fails_only_its_call_with_internal(size):
     async with against_server() as (_, peer, _):
         await peer.send(*call(peer, 1, message(b"hello")[:size]))
         assert await status_of(peer, 1) is Status.INTERNAL
@@ -201,8 +199,7 @@ async def test_3_truncated_request(size):
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 9])
-async def test_3_truncated_reply(size):
-    """A response that ends inside a message, or inside its prefix, is INTERNAL at the client."""
+async def test_truncated_response_fails_the_call_with_internal(size):
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
         peer = await network.accept()
@@ -217,8 +214,7 @@ async def test_3_truncated_reply(size):
 # --- 4: a declared size of 4 GiB is accepted -------------------------------------------------------
 
 
-async def test_4_huge_request():
-    """A declared size over the limit is RESOURCE_EXHAUSTED at the prefix, and the connection lives."""
+async def test_request_declaring_4_gib_gets_resource_exhausted():
     async with against_server() as (_, peer, _):
         headers, _ = call(peer, 1, b"")
         await peer.send(headers, peer.data(1, HUGE))
@@ -226,8 +222,7 @@ async def test_4_huge_request():
         await still_works(peer, 3)
 
 
-async def test_4_huge_reply():
-    """A declared size over the limit is RESOURCE_EXHAUSTED at the client, and the server is told to stop."""
+async def test_response_declaring_4_gib_fails_with_resource_exhausted():
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
         peer = await network.accept()
@@ -242,7 +237,7 @@ async def test_4_huge_reply():
 # --- 5: a flood of PINGs goes unpunished -----------------------------------------------------------
 
 
-async def test_5_ping_flood_to_a_server():
+async def test_server_answers_a_ping_flood_with_goaway_and_serves_others():
     """CVE-2019-9512: PINGs without end are answered by GOAWAY(ENHANCE_YOUR_CALM); other connections are served."""
     async with against_server() as (_, peer, stub):
         await peer.send(PING * 10_000)
@@ -250,8 +245,7 @@ async def test_5_ping_flood_to_a_server():
         assert await stub.unary(b"other") == b"other"
 
 
-async def test_5_ping_flood_to_a_client():
-    """A server that floods us with PINGs loses the connection, and the call fails with UNAVAILABLE."""
+async def test_client_drops_a_server_that_floods_it_with_pings():
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
         peer = await network.accept()
@@ -267,7 +261,7 @@ async def test_5_ping_flood_to_a_client():
 
 
 @pytest.mark.slow
-async def test_6_rapid_resets():
+async def test_rapid_resets_end_in_goaway_and_leave_no_handlers():
     """CVE-2023-44487: requests opened and reset at once end in GOAWAY(ENHANCE_YOUR_CALM), and no handler is left."""
     handlers = 0
 
@@ -301,15 +295,14 @@ class _Binary(Echo):
 
 
 @pytest.mark.parametrize("value", ["!!!!", "AQ=I", "A", "AQI=AQI=", "é"])
-async def test_7_broken_base64_to_a_server(value):
-    """Binary metadata that is not base64 is INTERNAL for the call, and the connection lives."""
+async def test_invalid_base64_metadata_fails_only_its_call_with_internal(value):
     async with against_server(_Binary()) as (_, peer, _):
         await peer.send(*call(peer, 1, message(), key_bin=value))
         assert await status_of(peer, 1) is Status.INTERNAL
         await still_works(peer, 3, key_bin="AQI")
 
 
-async def test_7_joined_values_to_a_server():
+async def test_server_splits_comma_joined_binary_metadata():
     """Values joined by commas are split before they are decoded, padded or not (PROTOCOL-HTTP2, Custom-Metadata)."""
     async with against_server(_Binary()) as (_, peer, _):
         await peer.send(*call(peer, 1, message(), key_bin="AP8=,,YWJj,YQ"))
@@ -317,9 +310,7 @@ async def test_7_joined_values_to_a_server():
         assert body == message(b"\0\xff||abc|a")
 
 
-async def test_7_metadata_to_a_client():
-    """A client splits joined values of headers and trailers, and broken base64 fails its own call alone."""
-
+async def test_client_splits_joined_binary_metadata_and_rejects_invalid_base64():
     async def chat():
         async with stub.chat() as stream:
             await stream.send_request(end=True)
@@ -350,7 +341,7 @@ async def test_7_metadata_to_a_client():
 # --- 8: a graceful GOAWAY kills calls in flight ----------------------------------------------------
 
 
-async def test_8_call_in_flight_survives_goaway():
+async def test_call_in_flight_survives_a_graceful_goaway():
     """RFC 9113 §6.8: a call at or below the last stream of a GOAWAY goes on to its end; the next one connects anew."""
     async with against_client() as (network, stub, tasks):
         first = Answer(tasks, lambda: stub.unary(b"first"))
@@ -370,7 +361,7 @@ async def test_8_call_in_flight_survives_goaway():
         await peer.until_closed()  # it was the last call of that connection
 
 
-async def test_8_call_above_goaway_is_made_again():
+async def test_call_above_the_goaway_stream_id_is_retried_on_a_new_connection():
     """gRFC A6: a call that the server never saw is made again on the next connection, unseen by the caller."""
     async with against_client() as (network, stub, tasks):
         first = Answer(tasks, lambda: stub.unary(b"first"))
@@ -387,8 +378,7 @@ async def test_8_call_above_goaway_is_made_again():
         assert await first.get() == b"one"
 
 
-async def test_8_our_server_drains():
-    """A draining server sends two GOAWAYs, finishes the call in flight, and closes."""
+async def test_draining_server_sends_two_goaways_and_finishes_open_calls():
     begun, proceed = anyio.Event(), anyio.Event()
 
     class Slow(Echo):
@@ -412,8 +402,7 @@ async def test_8_our_server_drains():
 # --- 9: close() leaves connections serving, and wait_closed() hangs --------------------------------
 
 
-async def test_9_close_ends_idle_connections():
-    """After close() an open connection gets GOAWAY and its end, and wait_closed() returns."""
+async def test_server_close_ends_idle_connections_with_goaway():
     async with against_server() as (server, peer, _):
         await still_works(peer, 1)
         server.close()
@@ -423,8 +412,7 @@ async def test_9_close_ends_idle_connections():
         await server.wait_closed()
 
 
-async def test_9_close_fails_calls_in_flight():
-    """close() ends calls in flight with UNAVAILABLE, cancels their handlers, and wait_closed() returns."""
+async def test_server_close_fails_calls_in_flight_with_unavailable():
     begun, cancelled = anyio.Event(), anyio.Event()
 
     class Slow(Echo):
@@ -451,8 +439,7 @@ async def test_9_close_fails_calls_in_flight():
 
 @pytest.mark.parametrize("how", ["cancel", "leave", "scope", "deadline"])
 @pytest.mark.usefixtures("virtual_time")
-async def test_10_client_resets_with_cancel(how):
-    """A call that the client gives up, in whichever way, is reset with CANCEL."""
+async def test_client_resets_an_abandoned_call_with_cancel(how):
     scope = anyio.CancelScope()
 
     async def chat():
@@ -475,9 +462,7 @@ async def test_10_client_resets_with_cancel(how):
             await answer.get()
 
 
-async def test_10_server_resets_with_cancel():
-    """A handler that cancels its call resets it with CANCEL."""
-
+async def test_handler_cancel_resets_the_stream_with_cancel():
     class Cancelling(Echo):
         async def chat(self, stream):
             await stream.cancel()
@@ -488,7 +473,7 @@ async def test_10_server_resets_with_cancel():
         assert reset == ErrorCodes.CANCEL
 
 
-async def test_10_early_answer_resets_with_no_error():
+async def test_early_response_is_followed_by_a_reset_with_no_error():
     """RFC 9113 §8.1: an answer that is complete before the request is followed by RST_STREAM(NO_ERROR)."""
 
     class Early(Echo):
@@ -505,7 +490,7 @@ async def test_10_early_answer_resets_with_no_error():
 # --- 11: the keepalive timer counts from the last ping sent -----------------------------------------
 
 
-async def test_11_no_ping_without_need():
+async def test_busy_connection_is_not_pinged():
     """A busy connection is not pinged: whatever keeps one alive counts from the last byte read (gRFC A8)."""
     async with against_client() as (network, stub, tasks):
 
@@ -526,9 +511,7 @@ async def test_11_no_ping_without_need():
 
 
 @pytest.mark.parametrize("kind", ["unary", "chat"])
-async def test_12_lost_connection(kind):
-    """A connection that ends in the middle of a call raises UNAVAILABLE, which ``except GRPCError`` catches."""
-
+async def test_lost_connection_raises_a_grpc_error_with_unavailable(kind):
     async def chat():
         async with stub.chat() as stream:
             await stream.send_message(b"hello")
@@ -555,7 +538,7 @@ async def test_12_lost_connection(kind):
         (ErrorCodes.HTTP_1_1_REQUIRED, Status.UNKNOWN),
     ],
 )
-async def test_12_reset_by_the_server(code, status):
+async def test_stream_reset_code_maps_to_the_specified_status(code, status):
     """A call that the server resets raises the status of PROTOCOL-HTTP2 "Errors", as a GRPCError."""
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
@@ -567,7 +550,7 @@ async def test_12_reset_by_the_server(code, status):
         assert caught.value.status is status
 
 
-async def test_12_refused_call_is_made_again():
+async def test_refused_stream_is_retried_once_and_then_unavailable():
     """gRFC A6: REFUSED_STREAM is retried once, unseen by the caller; the second time it is UNAVAILABLE."""
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
@@ -580,8 +563,7 @@ async def test_12_refused_call_is_made_again():
         assert caught.value.status is Status.UNAVAILABLE
 
 
-async def test_12_no_server(free_tcp_port):
-    """A port that nobody listens on is UNAVAILABLE, as a GRPCError that names it."""
+async def test_closed_port_raises_unavailable_with_the_address(free_tcp_port):
     async with Channel(f"127.0.0.1:{free_tcp_port}", codec=RawCodec()) as channel:
         with pytest.raises(grpclib.GRPCError) as caught:
             await EchoStub(channel).unary(b"hello")

@@ -118,9 +118,7 @@ SCRIPTS = [four_kinds, metadata, error, large]
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-async def test_grpclib_client(plugin, script):
-    """grpclib's client gets from our server what it expects."""
-
+async def test_grpclib_client_interoperates_with_our_server(plugin, script):
     async def run(host, port):
         async with grpclib.client.Channel(host, port) as channel:
             await script(plugin, plugin.RelayStub(channel))
@@ -130,17 +128,14 @@ async def test_grpclib_client(plugin, script):
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-async def test_grpclib_server(plugin, script):
-    """Our client gets from grpclib's server what it expects."""
+async def test_our_client_interoperates_with_a_grpclib_server(plugin, script):
     with grpclib_server([service(plugin)]) as target:
         async with Channel(target, status_details_codec=DETAILS) as channel:
             await script(plugin, plugin.RelayStub(channel))
 
 
 @pytest.mark.slow
-async def test_many_calls_of_grpclib_client(plugin):
-    """Calls of grpclib's client beyond the concurrent streams that we allow wait and succeed."""
-
+async def test_grpclib_client_calls_beyond_our_stream_limit_all_succeed(plugin):
     async def run(host, port):
         async with grpclib.client.Channel(host, port) as channel:
             stub = plugin.RelayStub(channel)
@@ -153,8 +148,7 @@ async def test_many_calls_of_grpclib_client(plugin):
 
 
 @pytest.mark.slow
-async def test_many_calls_to_grpclib_server(plugin):
-    """Our calls share one connection to grpclib's server."""
+async def test_concurrent_calls_to_a_grpclib_server_all_succeed(plugin):
     with grpclib_server([service(plugin)]) as target:
         async with Channel(target, status_details_codec=DETAILS) as channel, anyio.create_task_group() as tasks:
             stub = plugin.RelayStub(channel)
@@ -166,8 +160,7 @@ async def test_many_calls_to_grpclib_server(plugin):
                 tasks.start_soon(one, number)
 
 
-async def test_deadline_of_grpclib_client(plugin):
-    """The deadline of grpclib's client ends the call there, and cancels our handler."""
+async def test_deadline_of_a_grpclib_client_cancels_our_handler(plugin):
     waiting, cancelled = anyio.Event(), anyio.Event()
 
     async def run(host, port, timeout):
@@ -181,8 +174,7 @@ async def test_deadline_of_grpclib_client(plugin):
         await cancelled.wait()
 
 
-async def test_cancellation_by_grpclib_client(plugin):
-    """A call cancelled by grpclib's client cancels our handler."""
+async def test_cancellation_by_a_grpclib_client_cancels_our_handler(plugin):
     cancelled = anyio.Event()
 
     async def run(host, port):
@@ -218,8 +210,7 @@ class _Hook:
 
 
 @pytest.mark.parametrize("how", ["timeout", "cancel"])
-async def test_grpclib_handler_is_cancelled(plugin, how):
-    """Our deadline and our cancel() both cancel the handler of grpclib's server."""
+async def test_our_deadline_and_cancellation_cancel_a_grpclib_handler(plugin, how):
     waiting, cancelled = _Hook(), _Hook()
     with grpclib_server([service(plugin, waiting, cancelled)]) as target:
         async with Channel(target) as channel:
@@ -241,9 +232,7 @@ async def test_grpclib_handler_is_cancelled(plugin, how):
             assert (await stub.Say(plugin.Note(text="a"))).text == "a"
 
 
-async def test_unknown_method(plugin):
-    """A method that the other side does not have is UNIMPLEMENTED, in both directions."""
-
+async def test_unknown_method_is_unimplemented_to_and_from_grpclib(plugin):
     async def run(host, port):
         async with grpclib.client.Channel(host, port) as channel:
             await refused(channel)

@@ -51,37 +51,32 @@ async def serving(plugin, **methods):
             yield plugin.RelayStub(channel)
 
 
-async def test_unary(plugin):
-    """A unary call carries its message and its reply."""
+async def test_grpclib_stub_unary_call_returns_its_response(plugin):
     async with serving(plugin) as stub:
         assert await stub.Say(plugin.Note(text="ünï", number=-7)) == plugin.Reply(text="ÜNÏ", number=-7)
         assert await stub.Say(plugin.Note()) == plugin.Reply()
 
 
-async def test_server_streaming(plugin):
-    """A server-streaming call gives the list of all replies."""
+async def test_grpclib_stub_server_stream_returns_a_list_of_responses(plugin):
     async with serving(plugin) as stub:
         assert [reply.number for reply in await stub.Count(plugin.Note(number=300))] == list(range(300))
         assert await stub.Count(plugin.Note()) == []
 
 
-async def test_client_streaming(plugin):
-    """A client-streaming call sends a list, an empty one too."""
+async def test_grpclib_stub_client_stream_sends_a_list(plugin):
     async with serving(plugin) as stub:
         assert (await stub.Sum([plugin.Note(number=number) for number in range(100)])).number == 4950
         assert (await stub.Sum([])).number == 0
 
 
-async def test_full_duplex_at_once(plugin):
-    """A full-duplex call sends a list and gives the list of replies, empty ones too."""
+async def test_grpclib_stub_bidi_call_sends_and_returns_lists(plugin):
     async with serving(plugin) as stub:
         replies = await stub.Chat([plugin.Note(number=number) for number in range(100)])
         assert [reply.number for reply in replies] == list(range(100))
         assert await stub.Chat([]) == []
 
 
-async def test_interceptors(plugin):
-    """Those of the channel and of the server stand around each kind of call, and may refuse it."""
+async def test_interceptors_see_and_can_reject_calls_of_a_grpclib_stub(plugin):
     seen = []
 
     def noting(side):
@@ -109,8 +104,7 @@ async def test_interceptors(plugin):
     assert seen[-1] == ("client", "Say", Status.PERMISSION_DENIED)
 
 
-async def test_ping_pong(plugin):
-    """Each request of an open full-duplex call may depend on the reply before it."""
+async def test_grpclib_stub_bidi_request_can_depend_on_the_previous_response(plugin):
     async with serving(plugin) as stub, stub.Chat.open() as stream:
         number = 1
         for _ in range(20):
@@ -121,8 +115,7 @@ async def test_ping_pong(plugin):
         assert number == 2**20
 
 
-async def test_sending_and_receiving_in_two_tasks(plugin):
-    """One task may send while another receives."""
+async def test_one_task_can_send_on_a_stream_while_another_receives(plugin):
     async with serving(plugin) as stub, stub.Chat.open() as stream, anyio.create_task_group() as tasks:
 
         async def send():
@@ -133,8 +126,7 @@ async def test_sending_and_receiving_in_two_tasks(plugin):
         assert [reply.number async for reply in stream] == list(range(300))
 
 
-async def test_every_verb_of_both_streams(plugin):
-    """Metadata, status and peer pass through every operation of grpclib's two streams."""
+async def test_grpclib_stream_methods_carry_metadata_deadline_and_peer(plugin):
     seen = {}
 
     async def chat(self, stream):
@@ -169,9 +161,7 @@ async def test_every_verb_of_both_streams(plugin):
     assert 0 < seen["deadline"] <= 30
 
 
-async def test_server_stream_as_a_block(plugin):
-    """Leaving ``async with stream`` in a handler ends the call, with OK or with the error that was raised."""
-
+async def test_exiting_the_server_stream_block_ends_the_call_with_its_status(plugin):
     async def say(self, stream):
         async with stream:
             await stream.send_message(plugin.Reply(text=(await stream.recv_message()).text))
@@ -187,9 +177,7 @@ async def test_server_stream_as_a_block(plugin):
     assert (caught.value.status, caught.value.message) == (Status.ABORTED, "left")
 
 
-async def test_status_sent_by_the_handler(plugin):
-    """A status that the handler sends as trailing metadata ends the call, before or after replies."""
-
+async def test_status_sent_with_trailing_metadata_reaches_the_caller(plugin):
     async def say(self, stream):
         await stream.recv_message()
         await stream.send_trailing_metadata(
@@ -216,9 +204,7 @@ async def test_status_sent_by_the_handler(plugin):
 
 
 @pytest.mark.parametrize("method", ["Say", "Count", "Sum", "Chat"])
-async def test_error_of_the_handler(plugin, method):
-    """A GRPCError raised in a handler of each kind reaches the caller."""
-
+async def test_grpclib_style_handler_error_reaches_the_caller_with_its_details(plugin, method):
     async def fail(self, stream):
         raise grpclib.GRPCError(Status.PERMISSION_DENIED, "not you", b"why")
 
@@ -235,8 +221,7 @@ def _call(plugin, stub, method, **options):
 
 
 @pytest.mark.parametrize("method", ["Say", "Count", "Sum", "Chat"])
-async def test_timeout(plugin, method):
-    """A timeout ends each kind of call with DEADLINE_EXCEEDED, and the handler is cancelled."""
+async def test_timeout_fails_each_grpclib_rpc_kind_and_cancels_the_handler(plugin, method):
     begun, cancelled = anyio.Event(), anyio.Event()
 
     async def wait(self, stream):
@@ -258,8 +243,7 @@ async def test_timeout(plugin, method):
         await cancelled.wait()
 
 
-async def test_client_cancels(plugin):
-    """Stream.cancel() ends the call, and the handler is cancelled."""
+async def test_client_stream_cancel_cancels_the_handler(plugin):
     begun, cancelled = anyio.Event(), anyio.Event()
 
     async def chat(self, stream):
@@ -277,9 +261,7 @@ async def test_client_cancels(plugin):
         await cancelled.wait()
 
 
-async def test_server_cancels(plugin):
-    """A handler that resets the stream gives the caller CANCELLED."""
-
+async def test_server_stream_cancel_gives_the_caller_cancelled(plugin):
     async def say(self, stream):
         await stream.cancel()
 
@@ -290,9 +272,7 @@ async def test_server_cancels(plugin):
 
 
 @pytest.mark.parametrize("answer", ["ok", "error"])
-async def test_answer_before_an_empty_request_ends(plugin, monkeypatch, answer):
-    """A call that is answered while it still waits for its turn to end the request has that answer."""
-
+async def test_response_that_precedes_the_end_of_an_empty_request_is_delivered(plugin, monkeypatch, answer):
     async def chat(self, stream):
         await stream.send_message(plugin.Reply(text="early"))
         if answer == "error":
@@ -315,9 +295,7 @@ async def test_answer_before_an_empty_request_ends(plugin, monkeypatch, answer):
             assert caught.value.status is Status.ABORTED
 
 
-async def test_unary_handler_without_reply(plugin, caplog):
-    """A unary handler that sends nothing gives UNKNOWN, and the log tells the method."""
-
+async def test_unary_handler_that_sends_no_response_gives_unknown(plugin, caplog):
     async def say(self, stream):
         await stream.recv_message()
 
@@ -328,9 +306,7 @@ async def test_unary_handler_without_reply(plugin, caplog):
     assert "/relay.v1.Relay/Say" in caplog.text
 
 
-async def test_current_call(plugin):
-    """current_call() is the stream itself, inside functions that do not get it."""
-
+async def test_current_call_is_the_stream_of_a_grpclib_style_handler(plugin):
     async def say(self, stream):
         assert current_call() is stream
         await stream.recv_message()
@@ -344,9 +320,7 @@ async def test_current_call(plugin):
         assert stream.trailing_metadata["key"] == "value"
 
 
-async def test_reply_of_the_wrong_type(plugin, caplog):
-    """A handler that sends a message of the wrong type fails with its own error, and the caller learns no more."""
-
+async def test_handler_that_sends_the_wrong_message_type_gives_unknown(plugin, caplog):
     async def say(self, stream):
         await stream.send_message(plugin.Note())
 

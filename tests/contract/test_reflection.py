@@ -22,8 +22,7 @@ def _relay(plugin):
 
 
 @pytest.mark.parametrize("version", ["v1", "v1alpha"])
-async def test_reflection(plugin, version):
-    """Both versions of the service list the services and give the file of a symbol, in one full-duplex call."""
+async def test_grpclib_reflection_service_works_on_our_server(plugin, version):
     messages = importlib.import_module(f"grpclib.reflection.{version}.reflection_pb2")
     services = importlib.import_module(f"grpclib.reflection.{version}.reflection_grpc")
 
@@ -49,7 +48,7 @@ async def test_reflection(plugin, version):
             assert await stream.recv_message() is None
 
 
-async def test_ours_describes_services_of_grpclibs_plugin(plugin):
+async def test_reflection_describes_grpclib_generated_services(plugin):
     """A service without descriptors of its own is described in full by those of its messages of google.protobuf."""
     reflection = Reflection([_relay(plugin)])
     assert "relay.v1.Relay" in reflection.names
@@ -59,9 +58,7 @@ async def test_ours_describes_services_of_grpclibs_plugin(plugin):
     assert FileDescriptorProto.FromString(data).service[0].name == "Relay"
 
 
-async def test_ours_names_services_of_betterproto(relay):
-    """Of services that betterproto's compilers made, only the names are known."""
-
+async def test_reflection_lists_betterproto_services_without_descriptors(relay):
     class Relay(relay.RelayBase): ...
 
     reflection = Reflection([Relay()])

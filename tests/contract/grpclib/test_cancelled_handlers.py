@@ -44,7 +44,7 @@ def endless(plugin):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ends", ["client", "server"])
-async def test_a_clean_up_without_an_end(plugin, endless, ends, anyio_backend_name):
+async def test_endless_cleanup_of_a_cancelled_handler_is_cut_off(plugin, endless, ends, anyio_backend_name):
     """It is cut off when its time is up, on asyncio; on trio every wait is cancelled at once, as always there."""
     service, times = endless
     async with virtual_time(), ChannelFor([service]) as channel:
@@ -59,8 +59,7 @@ async def test_a_clean_up_without_an_end(plugin, endless, ends, anyio_backend_na
     assert times == [began, began + (CLEANUP if anyio_backend_name == "asyncio" else 0)]
 
 
-async def test_one_that_has_answered_already(plugin):
-    """The end of the server cancels it, though no client waits for it, and is its end too."""
+async def test_server_close_cancels_a_handler_that_has_already_responded(plugin):
     answered, ended = anyio.Event(), anyio.Event()
 
     async def say(stream):
@@ -81,8 +80,7 @@ async def test_one_that_has_answered_already(plugin):
         await ended.wait()
 
 
-async def test_a_server_that_nobody_waits_for(plugin):
-    """close() without wait_closed() leaves no task."""
+async def test_server_close_without_wait_closed_leaves_no_tasks(plugin):
     before = {task.id for task in anyio.get_running_tasks()}
     server = Server([relay(plugin, None)])
     await server.start("127.0.0.1", 0)

@@ -42,8 +42,9 @@ def main_of(name, *, changed):
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.slow) if name == NEEDS_PROTOC else name for name in PROGRAMS]
 )
-def test_a_program(name, uvloop, generated, site, monkeypatch, request):
-    """It sees the same on grpclib, and on ours on each event loop, of whose words it may use only asyncio's."""
+def test_grpclib_program_behaves_the_same_with_only_its_imports_changed(
+    name, uvloop, generated, site, monkeypatch, request
+):
     if name == NEEDS_PROTOC:
         request.getfixturevalue("generated_by_betterproto")
     monkeypatch.chdir(site.directory)
@@ -77,8 +78,7 @@ def environment(generated):
 @pytest.mark.slow
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize(("stage", "code"), [("once", 0), ("twice", 143), ("early", 143)])
-def test_graceful_exit(write, environment, loop, stage, code):
-    """The first SIGTERM closes a server, the second ends the program, and so does one before the start."""
+def test_graceful_exit_closes_on_the_first_sigterm_and_exits_on_the_second(write, environment, loop, stage, code):
     if loop == "trio" and not write.for_trio:
         pytest.skip("not applicable: grpclib knows asyncio only")
     command = [sys.executable, write("serving.py"), loop, stage]
@@ -110,8 +110,7 @@ async def greet(port):
 
 
 @pytest.mark.slow
-def test_a_projects_own_tests(write, environment):
-    """Under pytest-asyncio, in unittest and by hand, a ChannelFor is opened and closed wherever they do it."""
+def test_grpclib_projects_test_suite_passes_with_only_its_imports_changed(write, environment):
     pytest.importorskip("pytest_asyncio")
     tests = write("relay_tests.py")
     options = ["-W", "error", "-p", "no:cacheprovider", "-o", "asyncio_default_fixture_loop_scope=function"]
