@@ -12,7 +12,7 @@ pytestmark = pytest.mark.once
 ROOT = Path(__file__).parents[2]
 
 
-def test_section_is_replaced_and_the_others_stay(tmp_path):
+def test_writing_a_benchmark_section_keeps_the_other_sections(tmp_path):
     page = tmp_path / "page.md"
     write_section("a", "# A\n\nold\n", page)
     write_section("b", "# B\n", page)
@@ -22,7 +22,7 @@ def test_section_is_replaced_and_the_others_stay(tmp_path):
     )
 
 
-def test_every_table_has_a_section():
+def test_every_benchmark_table_has_a_section_on_the_page():
     text = PAGE.read_text("utf-8")
     assert [name for name in [*TABLES, "codec", "durable", "scale"] if f"<!-- /{name} -->" not in text] == []
 

@@ -1,4 +1,4 @@
-"""The page on the command line: its commands work in their order, and print what stands below them."""
+"""The commands of the CLI page print the documented output."""
 
 import re
 import shlex
@@ -48,8 +48,7 @@ def port(tmp_path_factory):
 
 
 @pytest.mark.parametrize(("command", "printed"), EXAMPLES, ids=[command[:40] for command, _ in EXAMPLES])
-def test_a_command(command, printed, port, capsys, monkeypatch):
-    """It prints what the page says, on both streams together."""
+def test_documented_cli_command_prints_the_documented_output(command, printed, port, capsys, monkeypatch):
     monkeypatch.chdir(DOCS / "examples" / "greeter")
     main(shlex.split(command.replace("50051", str(port))))
     shown = capsys.readouterr()
@@ -57,15 +56,13 @@ def test_a_command(command, printed, port, capsys, monkeypatch):
 
 
 @pytest.mark.parametrize("command", re.findall(r"^orbit-net (bench .*)$", PAGE, re.MULTILINE))
-def test_a_measurement(command, port, capsys, monkeypatch, tmp_path):
-    """Its numbers are others each time, but every call is answered."""
+def test_documented_bench_command_gets_ok_responses(command, port, capsys, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     shorter = command.replace("50051", str(port)).replace("-z 10", "-z 0.2")
     assert main(shlex.split(shorter)) == 0
     assert capsys.readouterr().out.partition("Status\n")[2].split()[0] == "OK"
 
 
-def test_every_command_is_on_the_page():
-    """The table names them all."""
+def test_cli_page_lists_every_command():
     table = PAGE.partition("| command |")[2].partition("\n\n")[0]
     assert sorted(set(COMMANDS) - set(re.findall(r"[\w-]+", table))) == []

@@ -1,4 +1,4 @@
-"""What docs/deploy/ has for containers, systemd and Kubernetes is valid, and its parts fit together."""
+"""The Docker, systemd and Kubernetes files of docs/deploy are valid and consistent."""
 
 import json
 import os
@@ -76,8 +76,7 @@ def is_sent(path):
     return sent
 
 
-def test_what_the_image_is_made_of():
-    """Images by their short names, files that are there and are sent, and packages of the extras, each pinned."""
+def test_dockerfile_copies_existing_files_and_installs_pinned_packages():
     stages = [text.split()[0] for kind, text in instructions() if kind == "FROM"]
     assert all(re.fullmatch(r"[a-z]+:[\w.-]+", stage) for stage in stages), stages
     copied = [text.split()[:-1] for kind, text in instructions() if kind == "COPY" and not text.startswith("--from")]
@@ -98,8 +97,7 @@ def test_what_the_image_is_made_of():
 @pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_what_the_image_runs(tmp_path):
-    """A node that its own health check finds, and that leaves at the signal of ``docker stop``."""
+async def test_image_command_passes_its_health_check_and_exits_0_on_sigterm(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
 
     def here(text):
@@ -127,8 +125,7 @@ async def test_what_the_image_runs(tmp_path):
     assert (tmp_path / "node").is_dir()
 
 
-def test_the_command_that_runs_it():
-    """What the page gives to ``docker run`` is all that the image leaves open."""
+def test_documented_docker_run_variables_give_a_valid_configuration():
     given = re.findall(r" -e (\w+)=([\w:]+)", PAGE.read_text("utf-8"))
     config = NodeConfig.load(environment=image_environment() | dict(given))
     assert config.address("0.0.0.0:50051").port == parse_target(config.listen).port
@@ -141,8 +138,7 @@ UNIT = (FOLDER / "orbit-net.service").read_text("utf-8")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("check", ["verify --man=no", "security --offline=true --threshold=20 --no-pager"])
-def test_the_unit(check, tmp_path):
-    """systemd has nothing against it, and finds little that the node may do and need not."""
+def test_systemd_unit_passes_systemd_analyze(check, tmp_path):
     analyze, [name, *options] = shutil.which("systemd-analyze"), check.split()
     if analyze is None:
         pytest.skip("systemd-analyze is not installed")
@@ -155,8 +151,7 @@ def test_the_unit(check, tmp_path):
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
 
 
-def test_the_configuration_of_the_unit():
-    """It is right on each machine, and a node has the time to leave that it may take."""
+def test_systemd_unit_configures_each_host_and_allows_time_to_drain():
     peers = tomllib.loads((FOLDER / "node.toml").read_text("utf-8"))["peers"]
     for host in peers:
         variables = re.search(r"^Environment=(.*)", UNIT, re.MULTILINE)[1]
@@ -210,16 +205,14 @@ def environment_of(name, pod):
 
 
 @pytest.mark.slow
-def test_the_schema(objects):
-    """Each object is as the API of Kubernetes has it, without a field that it does not know."""
+def test_kubernetes_manifests_match_the_api_schema(objects):
     schemas = pytest.importorskip("kubernetes_validate")
     for one in objects.values():
         schemas.validate(one, schemas.latest_version(), strict=True)
 
 
 @pytest.mark.slow
-def test_the_configuration_of_each_pod(objects, stateful, pod, tmp_path, monkeypatch, capsys):
-    """It is right with the pod's own environment, names all pods, and leaves them the time that they may take."""
+def test_each_pod_has_a_valid_configuration_and_time_to_drain(objects, stateful, pod, tmp_path, monkeypatch, capsys):
     [container] = pod["containers"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
@@ -248,8 +241,7 @@ def test_the_configuration_of_each_pod(objects, stateful, pod, tmp_path, monkeyp
 
 
 @pytest.mark.slow
-def test_what_leads_to_the_pods(objects, stateful, pod):
-    """Services, the budget and the probes mean these pods and ports; nodes find each other before they are ready."""
+def test_kubernetes_selectors_ports_and_probes_match_the_pods(objects, stateful, pod):
     labels, [container] = stateful["spec"]["template"]["metadata"]["labels"], pod["containers"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     services = [one["spec"] for (kind, _), one in objects.items() if kind == "Service"]
@@ -269,8 +261,7 @@ def test_what_leads_to_the_pods(objects, stateful, pod):
 
 
 @pytest.mark.slow
-def test_the_user_of_the_pods(pod):
-    """It is the one of the image, who is not root, and owns the data."""
+def test_pods_run_as_the_non_root_user_of_the_image(pod):
     [user], security = of_image("USER"), pod["securityContext"]
     assert user == f"{security['runAsUser']}:{security['runAsGroup']}" == f"{security['fsGroup']}:{security['fsGroup']}"
     assert int(user.partition(":")[0]) > 0

@@ -37,8 +37,7 @@ def folder(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), list(zip(EXAMPLES, cycle([RUN, TRIO]), strict=False)), ids=list(EXAMPLES))
-def test_an_example(name, run, folder):
-    """It ends well, without a warning that it does not bring about, and prints what the page says."""
+def test_example_program_prints_its_documented_output(name, run, folder):
     program = folder / name
     text = program.read_text("utf-8")
     assert RUN in text
@@ -52,8 +51,7 @@ def test_an_example(name, run, folder):
 
 
 @pytest.mark.slow
-def test_the_tests_of_an_example(folder):
-    """They pass on both event loops, by the command on the page."""
+def test_tests_of_the_greeter_example_pass(folder):
     command = "python -m pytest -q docs/examples/greeter/test_greeter.py"
     assert f"```sh\n{command}\n```" in (FOLDER / "README.md").read_text("utf-8")
     assert passed(folder / "greeter", ["anyio"]) == 4
@@ -67,8 +65,7 @@ def test_every_example_is_on_the_page():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["greeter", "library"])
-def test_the_generated_code_is_that_of_the_proto(name, capsys):
-    """What is committed beside the proto is what it gives today."""
+def test_generated_code_of_the_examples_is_up_to_date(name, capsys):
     folder = FOLDER / name
     command = ["gen", f"--proto-path={folder}", f"--out={folder / 'generated'}", "--check"]
     assert main([*command, str(folder / f"{name}.proto")]) == 0, capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""The page on generated code: its files and commands, in the order in which they stand there."""
+"""The files and commands of the code generation page."""
 
 import os
 import re
@@ -38,8 +38,7 @@ def _written(folder):
     return {path.relative_to(folder): path.read_text("utf-8") for path in folder.rglob("*.py")}
 
 
-def test_the_commands(run, tmp_path):
-    """They work one after the other; the plugin changes nothing."""
+def test_commands_of_the_codegen_page_work_in_order(run, tmp_path):
     install, generate, check, buf, protoc = COMMANDS
     assert install == "pip install '/path/to/orbit_net[compiler]'"
     assert buf == "buf generate"
@@ -53,8 +52,7 @@ def test_the_commands(run, tmp_path):
     assert {name: text for name, text in _written(tmp_path / "generated").items() if name in written} == written
 
 
-def test_buf(run, tmp_path):
-    """buf's files, as they stand there, give what the command gives."""
+def test_documented_buf_configuration_generates_the_same_code_as_gen(run, tmp_path):
     buf = node_tool("buf")
     run("buf generate", str(Path(buf).parent))
     assert run("orbit-net gen --check --out generated protos") == ""

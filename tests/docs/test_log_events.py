@@ -133,8 +133,7 @@ async def actors(caplog):
 
 
 @pytest.mark.slow
-async def test_the_events(caplog, monkeypatch):
-    """Each of the table is logged where, as what and with the fields that it says; and none of them is left out."""
+async def test_documented_log_events_have_their_logger_level_and_fields(caplog, monkeypatch):
     assert EVENTS
     caplog.set_level(logging.DEBUG)
     monkeypatch.setattr("orbit_net._base.log.rate_limit.PASSING", 0.0)
@@ -147,8 +146,7 @@ async def test_the_events(caplog, monkeypatch):
     assert [event for event in EVENTS if not found(caplog, event)] == []
 
 
-async def test_calls_that_go_well_are_quiet(caplog):
-    """Nothing above DEBUG for a call, an invocation or a message to a participant, once there is a connection."""
+async def test_successful_calls_log_nothing_above_debug(caplog):
     caplog.set_level(logging.INFO)
     async with echo() as network, ConnectionPool(codec=RawCodec(), connector=network.connect) as pool:
         stub = EchoStub(await pool.get_connection("a:1"))

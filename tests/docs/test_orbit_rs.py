@@ -1,4 +1,4 @@
-"""The page for those who come from Orbit-RS has every example of its documentation, and they run as they stand."""
+"""The Orbit-RS migration page and its examples."""
 
 import ast
 import builtins
@@ -99,8 +99,7 @@ MODULES = [
 """Where a name of the table may be."""
 
 
-def test_every_example_is_there():
-    """Each of the document's, in its order, after the node that they talk to."""
+def test_every_orbit_rs_example_is_on_the_page_in_order():
     assert list(SNIPPETS) == ["the-node", *OF_THE_DOCUMENT]
     assert EXAMPLES.count("```py ") == len(SNIPPETS)
 
@@ -116,13 +115,11 @@ def definition(kind):
 
 
 @pytest.mark.parametrize("name", DEFINITIONS)
-def test_a_definition(name):
-    """The message has the fields of the document, with their numbers and types, and no others below 100."""
+def test_message_has_the_fields_of_the_orbit_rs_documentation(name):
     assert " ".join(definition(getattr(shared_proto, name))) == DEFINITIONS[name]
 
 
-def test_the_enums():
-    """So have the two enums."""
+def test_enums_have_the_values_of_the_orbit_rs_documentation():
     assert {each.name: each.value for each in shared_proto.NodeStatusProto} == {
         "ACTIVE": 0,
         "DRAINING": 1,
@@ -139,8 +136,7 @@ def names():
         yield from re.findall(r"`([^`]+)`", row.split(" | ")[1])
 
 
-def test_the_names_of_the_table():
-    """Each is a name of the library, and those of Orbit-RS's are where its names are gathered."""
+def test_names_in_the_orbit_rs_migration_table_exist():
     found = list(names())
     assert len(found) > 60
     missing = []
@@ -155,8 +151,7 @@ def test_the_names_of_the_table():
     assert missing == []
 
 
-def test_the_classes_of_the_text():
-    """Every class that the text names is public here, or among the names of Orbit-RS in the first column."""
+def test_classes_named_on_the_orbit_rs_page_are_public():
     packages = pkgutil.walk_packages(orbit_net.__path__, "orbit_net.")
     modules = [import_module(info.name) for info in packages if not info.name.endswith("__main__")]
     public = {name for module in modules for name in getattr(module, "__all__", ())}
@@ -238,8 +233,8 @@ def loggers():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "anyio_backend"), [*zip(OF_THE_DOCUMENT, cycle(["asyncio", "trio"]), strict=False)])
-async def test_an_example(name, anyio_backend, capsys, loggers):
-    """It runs, and prints what stands below it; three dots stand for what differs from run to run."""
+async def test_orbit_rs_example_prints_its_documented_output(name, anyio_backend, capsys, loggers):
+    """An ellipsis in the output matches any text."""
     async with shared() as (address, variables):
         await run(compiled(name, address), variables)
     pattern = re.escape(SNIPPETS[name][1]).replace("…", ".*")

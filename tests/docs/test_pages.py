@@ -48,8 +48,7 @@ def cases():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("program", "printed"), list(cases()))
-def test_a_program(program, printed, tmp_path):
-    """It ends well and prints what stands below it, with the certificates that the page makes if it wants some."""
+def test_python_block_in_the_docs_prints_its_documented_output(program, printed, tmp_path):
     program = program.replace("50051", str(free_ports(1)[0]))
     if "node.crt" in program:
         for command in OPENSSL.findall((DOCS / "operations" / "security.md").read_text("utf-8")):
@@ -66,8 +65,7 @@ def test_a_program(program, printed, tmp_path):
 @pytest.mark.parametrize(
     "program", [pytest.param(program, id=name) for name, program, _ in programs() if RUNNER.search(program)]
 )
-def test_a_program_of_tests(program, tmp_path):
-    """They pass with the runner that they are marked for, with no setting but the one that it asks everybody for."""
+def test_tests_shown_in_the_docs_pass_under_their_runner(program, tmp_path):
     (runner,) = set(RUNNER.findall(program))
     module = "anyio" if runner == "anyio" else f"pytest_{runner}"
     pytest.importorskip(module)
@@ -76,7 +74,7 @@ def test_a_program_of_tests(program, tmp_path):
     assert passed(tmp_path, [runner, *settings]) >= 1
 
 
-def test_links_find_their_files():
+def test_relative_links_in_the_docs_point_to_existing_files():
     """``make docs`` also checks the anchors."""
     broken = [
         (page.name, target)
@@ -92,8 +90,7 @@ def test_programs_import_no_private_module():
     assert [path.name for path in [*PAGES, *DOCS.rglob("*.py")] if private.search(path.read_text("utf-8"))] == []
 
 
-def test_the_tests_that_pages_name_are_there():
-    """Each guarantee names an existing test."""
+def test_tests_named_in_the_docs_exist():
     tests = "\n".join(path.read_text("utf-8") for path in (DOCS.parent / "tests").rglob("test_*.py"))
     named = {name for page in PAGES for name in re.findall(r"`(test_\w+)`", page.read_text("utf-8"))}
     assert named

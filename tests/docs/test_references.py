@@ -1,4 +1,4 @@
-"""What docstrings refer to, and what is public."""
+"""Cross-references in docstrings."""
 
 import re
 from importlib import import_module

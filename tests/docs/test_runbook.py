@@ -96,7 +96,7 @@ async def operating(folder):
         await ledger.verify()
 
 
-async def test_adding_replacing_removing_and_restoring_nodes(tmp_path):
+async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_path):
     async with operating(tmp_path) as operator:
         cluster, ledger = operator.cluster, operator.ledger
         async with operator.section("Where state is stored"):
@@ -138,7 +138,7 @@ async def test_adding_replacing_removing_and_restoring_nodes(tmp_path):
                 await operator.next()
 
 
-async def test_recovering_from_lost_disks_and_a_lost_majority(tmp_path):
+async def test_runbook_recovers_from_a_lost_disk_and_a_lost_majority(tmp_path):
     async with operating(tmp_path) as operator:
         cluster, ledger = operator.cluster, operator.ledger
         saved_at = await operator.back_up()
@@ -172,7 +172,7 @@ async def test_recovering_from_lost_disks_and_a_lost_majority(tmp_path):
         await operator.add_d("ad")
 
 
-async def test_removing_a_node_that_is_gone_and_resolving_its_transaction(tmp_path):
+async def test_runbook_removes_a_dead_node_and_resolves_its_transaction(tmp_path):
     async with operating(tmp_path) as operator:
         cluster, ledger = operator.cluster, operator.ledger
         saved_at = await operator.back_up()

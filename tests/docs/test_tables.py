@@ -107,7 +107,7 @@ def log_messages():
 
 
 @pytest.mark.parametrize("blocks", [configuration, metrics, events, pytest.param(log_messages, marks=pytest.mark.slow)])
-def test_table_matches_the_code(blocks, request):
+def test_generated_reference_table_matches_the_code(blocks, request):
     page = FOLDER / f"{blocks.__name__.replace('_', '-')}.md"
     expected = "\n" + "\n\n".join(blocks()) + "\n\n"
     if request.config.getoption("record"):

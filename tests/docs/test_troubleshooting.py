@@ -195,5 +195,5 @@ async def test_error_has_the_documented_class(row):
         await TROUBLES[row]()
 
 
-def test_every_row_is_tested():
+def test_every_row_of_the_troubleshooting_table_has_a_test():
     assert list(CLASSES) == list(TROUBLES)

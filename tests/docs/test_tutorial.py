@@ -1,4 +1,4 @@
-"""The tutorial, followed as somebody would who has nothing but its pages."""
+"""The tutorial, run step by step in an empty folder."""
 
 import os
 import re
@@ -109,8 +109,7 @@ def _timeless(text):
 
 
 @pytest.mark.slow
-def test_the_tutorial(tmp_path):
-    """Every command works, one after the other, and prints what stands below it."""
+def test_tutorial_commands_print_their_documented_output(tmp_path):
     assert {*PAGES} == {page.name for page in FOLDER.glob("*.md")} - {"index.md"}
     reader = Reader(tmp_path)
     try:
