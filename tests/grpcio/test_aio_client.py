@@ -72,7 +72,7 @@ both = pytest.mark.parametrize("intercepted", [False, True], ids=["plain", "inte
 
 
 @both
-async def test_four_kinds_of_call(intercepted):
+async def test_aio_channel_makes_all_four_rpc_kinds(intercepted):
     async with connected(intercepted) as (_, channel):
         call = channel.unary_unary(UNARY, str.encode, bytes.decode)("a")
         assert (await call, await call, await call.code()) == ("a", "a", grpc.StatusCode.OK)
@@ -133,7 +133,7 @@ async def test_failing_request_iterator_cancels_the_call():
         assert await channel.stream_unary(SUM)(requests()).code() is grpc.StatusCode.CANCELLED
 
 
-async def test_own_deadline_counts_and_an_inherited_one_does_not():
+async def test_aio_call_honours_its_timeout_and_ignores_an_inherited_deadline():
     async with connected() as (_, channel):
         unary = channel.unary_unary(UNARY)
         token = inherited_deadline.set(anyio.current_time() - 1)

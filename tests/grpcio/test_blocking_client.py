@@ -67,7 +67,7 @@ def channel(grpc, target):
         yield channel
 
 
-def test_four_kinds_of_call(grpc, channel):
+def test_blocking_channel_makes_all_four_rpc_kinds(grpc, channel):
     response, call = channel.unary_unary(UNARY, str.encode, bytes.decode).with_call("a")
     assert (response, call.code(), call.trailing_metadata()) == ("a", grpc.StatusCode.OK, ())
     assert list(channel.unary_stream(COUNT, None, int)(b"200")) == list(range(200))
@@ -169,7 +169,7 @@ def test_ready_future_outlasts_failed_attempts(grpc):
             assert ready.result(30) is None
 
 
-def test_tls_with_channel_and_call_credentials(grpc, tmp_path):
+def test_tls_call_sends_both_channel_and_per_call_credentials(grpc, tmp_path):
     site, contexts = Site(tmp_path), []
 
     def plugin(context, callback):
@@ -223,7 +223,7 @@ def test_bad_configuration_fails_calls_and_unsupported_security_fails_at_once(ta
         from orbit_net.grpcio.beta import implementations  # noqa: F401
 
 
-def test_options_become_settings(target):
+def test_grpcio_channel_options_map_to_native_settings(target):
     options = {
         "grpc.max_receive_message_length": -1,
         "grpc.keepalive_time_ms": 30_000,
@@ -248,7 +248,7 @@ def test_wrapped_channel_carries_both_kinds_of_stub_with_its_retries(target, ser
         assert BlockingEchoStub(channel).unary(b"b") == b"b"
 
 
-def test_simple_stubs(target):
+def test_experimental_simple_stubs_share_one_cached_channel(target):
     from orbit_net.grpcio._simple_stubs import _cached_channel
 
     assert grpcio.experimental.unary_unary(b"a", target, UNARY, insecure=True) == b"a"

@@ -82,7 +82,7 @@ def call(grpc, target, options=()):
 # --- private names ---
 
 
-def test_common_private_names_work(grpc):
+def test_commonly_used_private_attributes_of_grpcio_work(grpc):
     with serving(grpc) as (server, target), grpc.insecure_channel(target) as channel:
         states = grpc._common.CYGRPC_CONNECTIVITY_STATE_TO_CHANNEL_CONNECTIVITY
         assert states[channel._channel.check_connectivity_state(True)] is grpc.ChannelConnectivity.IDLE

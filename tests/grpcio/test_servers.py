@@ -86,12 +86,12 @@ PLAIN = echo(
 
 
 @both_servers
-async def test_plain_handlers_of_all_kinds(aio):
+async def test_server_runs_synchronous_handlers_of_all_four_rpc_kinds(aio):
     async with serving(PLAIN, aio=aio, compression=grpc.Compression.Gzip) as (_, stub):
         await check_all_kinds(stub)
 
 
-async def test_async_handlers_in_both_styles():
+async def test_aio_server_runs_both_iterator_and_read_write_handlers():
     async def unary(request, context):
         await context.send_initial_metadata([("a", "b")])
         return request
@@ -112,7 +112,7 @@ async def test_async_handlers_in_both_styles():
 
 
 @both_servers
-async def test_failures_of_plain_handlers(aio, caplog):
+async def test_synchronous_handler_failures_get_grpcios_status_and_text(aio, caplog):
     def unary(request, context):
         if request == b"abort":
             context.abort(grpc.StatusCode.NOT_FOUND, "gone")
@@ -307,7 +307,7 @@ def test_unreferenced_server_releases_its_port(started):
     assert other.stop(None).is_set()
 
 
-def test_options_map_to_settings():
+def test_grpcio_server_options_map_to_native_settings():
     options = {"max_receive_message_length": -1, "max_connection_age_ms": 1_500, "max_metadata_size": 80_000, "new": 1}
     settings = grpc.server(None, options=[(f"grpc.{name}", value) for name, value in options.items()])._native.settings
     assert (settings.max_receive_message, settings.life.max_age, settings.max_header_list) == (2**31 - 1, 1.5, 100_000)
