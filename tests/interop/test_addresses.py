@@ -1,4 +1,4 @@
-"""The ways to reach a server, with grpcio on either side."""
+"""Address types and target schemes, with grpcio on either side."""
 
 from __future__ import annotations
 
@@ -33,29 +33,25 @@ ADDRESSES = [
 
 
 @pytest.mark.parametrize("address", ADDRESSES)
-async def test_our_server(address, tmp_path):
-    """grpcio reaches our server by each kind of address that it listens on."""
+async def test_grpcio_reaches_our_server_on_each_address_type(address, tmp_path):
     async with our_server(address=address.format(directory=tmp_path)) as (_, stub):
         assert await in_thread(stub.unary, b"hello") == b"hello"
 
 
 @pytest.mark.parametrize("address", ADDRESSES)
-async def test_grpcio_server(address, tmp_path):
-    """We reach grpcio's server by each kind of address that it listens on."""
+async def test_our_client_reaches_grpcio_on_each_address_type(address, tmp_path):
     async with our_client(address=address.format(directory=tmp_path)) as (_, stub):
         assert await stub.unary(b"hello") == b"hello"
 
 
 @pytest.mark.parametrize("scheme", ["dns:///{}", "ipv4:{}", "http://{}"])
-async def test_schemes(scheme):
-    """Our channel takes a target in each of its forms."""
+async def test_channel_accepts_dns_ipv4_and_http_target_schemes(scheme):
     async with our_client() as (_, stub):
         async with Channel(scheme.format(stub.channel.target), codec=RawCodec()) as channel:
             assert await EchoStub(channel).unary(b"hello") == b"hello"
 
 
-async def test_dead_port(free_tcp_port):
-    """A port that nobody listens on is UNAVAILABLE, for both clients, and at once."""
+async def test_closed_port_is_unavailable_for_our_client_and_grpcio(free_tcp_port):
     target = f"127.0.0.1:{free_tcp_port}"
     async with Channel(target, codec=RawCodec()) as channel:
         with pytest.raises(RpcError) as caught:
@@ -68,8 +64,7 @@ async def test_dead_port(free_tcp_port):
         assert refused.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-async def test_closed_server():
-    """After our server has closed, grpcio's next call is UNAVAILABLE."""
+async def test_grpcio_call_after_our_server_closed_is_unavailable():
     async with our_server() as (server, stub):
         assert await in_thread(stub.unary, b"hello") == b"hello"
         server.close()

@@ -17,8 +17,7 @@ from support.grpcio_peer import CLIENT, in_thread
 pytestmark = pytest.mark.anyio
 
 
-def test_the_contract_is_the_public_one() -> None:
-    """Our file says what grpcio's says: each message, field, number, type, enum and method."""
+def test_channelz_proto_matches_that_of_grpcio() -> None:
     theirs = FileDescriptorProto()
     channelz_pb2.DESCRIPTOR.CopyToProto(theirs)
     ours = FileDescriptorProto.FromString(FILES[-1])
@@ -42,8 +41,7 @@ def _strip(message: DescriptorProto) -> None:
         _strip(nested)
 
 
-async def test_a_stock_client_walks_from_channels_to_sockets() -> None:
-    """grpcio's stub reads all of it, and finds the way from a channel to the addresses of its connection."""
+async def test_grpcio_channelz_stub_navigates_from_channels_to_sockets() -> None:
     registry = ChannelzRegistry()
 
     def walk(target: str) -> None:

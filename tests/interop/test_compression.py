@@ -121,8 +121,7 @@ async def all_kinds(stub, **options):
 
 
 @chosen
-async def test_grpcio_sends_compressed_requests(encoding, inflated):
-    """Our server inflates what grpcio compresses: at least one message of each kind of call."""
+async def test_our_server_decompresses_grpcio_requests(encoding, inflated):
     service = _Ours()
     async with our_server(service) as (_, stub):
         await in_thread(all_kinds_by_grpcio, stub, ALGORITHMS[encoding])
@@ -153,8 +152,7 @@ async def test_grpcio_reads_our_compressed_requests(encoding, inflated, squeezed
 
 
 @chosen
-async def test_grpcio_sends_compressed_replies(encoding, inflated):
-    """Our client inflates what a grpcio server compresses."""
+async def test_our_client_decompresses_grpcio_responses(encoding, inflated):
     async with our_client(_Theirs(ALGORITHMS[encoding])) as (_, stub):
         await all_kinds(stub)
     assert set(inflated) == {encoding}
@@ -162,8 +160,7 @@ async def test_grpcio_sends_compressed_replies(encoding, inflated):
 
 
 @chosen
-async def test_both_sides_compress(encoding, inflated):
-    """Both directions at once, with different algorithms."""
+async def test_requests_and_responses_can_use_different_compression_algorithms(encoding, inflated):
     other = next(name for name in ALGORITHMS if name != encoding)
     async with our_client(_Theirs(ALGORITHMS[other]), settings=ChannelSettings(compression=encoding)) as (_, stub):
         await all_kinds(stub)
@@ -171,8 +168,7 @@ async def test_both_sides_compress(encoding, inflated):
 
 
 @chosen
-async def test_replies_that_grow_too_large(encoding):
-    """A reply above the limit after decompression is RESOURCE_EXHAUSTED, at grpcio too when we send it."""
+async def test_response_over_the_limit_after_decompression_is_resource_exhausted(encoding):
     size = 5 * 2**20
 
     class Large(_Theirs):

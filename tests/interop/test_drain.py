@@ -1,4 +1,4 @@
-"""A server goes, another one takes over, and not one call of a busy client fails."""
+"""Replacing a server under load, with grpcio on either side."""
 
 from __future__ import annotations
 
@@ -78,8 +78,7 @@ class Counting(Echo):
         return request
 
 
-async def test_our_server_drains_under_the_load_of_grpcio():
-    """Calls in flight end with OK, and clients that come back find the next server on the same address."""
+async def test_no_grpcio_call_fails_while_our_server_drains_and_is_replaced():
     first = Counting(Tally(anyio.Event(), enough=BEFORE, held=HELD))
     second = Counting(Tally(anyio.Event(), enough=AFTER))
     stop = threading.Event()
@@ -181,7 +180,7 @@ class Load:
             await stream.end()
 
 
-async def test_grpcio_server_stops_under_our_load():
+async def test_no_call_fails_while_a_grpcio_server_stops_and_is_replaced():
     """Our calls in flight end with OK, and those that come later find the next server on the same port.
 
     A call that reaches grpcio's server after its ``stop()`` and before its client has heard of that is answered with

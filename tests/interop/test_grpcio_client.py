@@ -39,38 +39,32 @@ def failing(call, *arguments, **options):
 # --- the four kinds --------------------------------------------------------------------------------
 
 
-async def test_unary():
-    """A unary call carries its message and its reply, empty ones too."""
+async def test_grpcio_client_gets_unary_responses_from_our_server():
     async with our_server() as (_, stub):
         assert await in_thread(stub.unary, b"hello") == b"hello"
         assert await in_thread(stub.unary, b"") == b""
 
 
-async def test_server_streaming():
-    """A server-streaming call gives all replies in order, or none."""
+async def test_grpcio_client_receives_our_server_stream_in_order():
     async with our_server() as (_, stub):
         assert await in_thread(lambda: list(stub.count(b"1000"))) == [b"%d" % number for number in range(1000)]
         assert await in_thread(lambda: list(stub.count(b"0"))) == []
 
 
-async def test_client_streaming():
-    """A client-streaming call takes all requests, or none."""
+async def test_our_server_receives_a_whole_grpcio_client_stream():
     async with our_server() as (_, stub):
         assert await in_thread(stub.sum, iter([b"%d" % number for number in range(1000)])) == b"499500"
         assert await in_thread(stub.sum, iter([])) == b"0"
 
 
-async def test_full_duplex():
-    """A full-duplex call carries requests and replies at once, or none."""
+async def test_grpcio_client_completes_a_bidi_stream_with_our_server():
     requests = [b"%d" % number for number in range(1000)]
     async with our_server() as (_, stub):
         assert await in_thread(lambda: list(stub.chat(iter(requests)))) == requests
         assert await in_thread(lambda: list(stub.chat(iter([])))) == []
 
 
-async def test_ping_pong():
-    """Each request of a full-duplex call depends on the reply before it."""
-
+async def test_grpcio_client_alternates_requests_and_responses_with_our_server():
     def play(stub):
         answers = SimpleQueue()
 
@@ -90,9 +84,7 @@ async def test_ping_pong():
         assert await in_thread(play, stub) == [2**power for power in range(21)]
 
 
-async def test_early_answer():
-    """A server that answers a stream before its end ends the call with OK."""
-
+async def test_grpcio_client_gets_ok_when_our_server_ends_a_stream_early():
     class Early(Echo):
         async def chat(self, stream):
             await stream.send_message(await stream.recv_message())
@@ -113,8 +105,7 @@ async def test_early_answer():
         assert await in_thread(stub.unary, b"again") == b"again"
 
 
-async def test_a_client_that_waits_for_the_headers_before_it_sends():
-    """``await call.initial_metadata()`` before the first write, as clients that open first and send later do."""
+async def test_grpcio_client_gets_our_headers_before_it_sends_a_message():
     async with our_server() as (server, _):
         await in_thread(asyncio.run, _open_then_send(server.addresses[0]))
 
@@ -165,9 +156,7 @@ METADATA = [
 ]
 
 
-async def test_metadata():
-    """Metadata of all sorts survives the way there and back, in headers and in trailers."""
-
+async def test_grpcio_client_metadata_round_trips_in_headers_and_trailers():
     def call(stub):
         replies = stub.chat(iter([]), metadata=METADATA)
         assert list(replies) == [b"here"]
@@ -178,8 +167,7 @@ async def test_metadata():
             assert sorted((key, value) for key, value in got if key.startswith("key")) == sorted(METADATA)
 
 
-async def test_trailing_metadata_of_an_error():
-    """An error without a message, which is a trailers-only response, carries trailing metadata."""
+async def test_grpcio_client_gets_the_metadata_of_a_trailers_only_error():
     async with our_server(_Metadata()) as (_, stub):
         error = await in_thread(failing, stub.unary, b"")
         assert error.code() is grpc.StatusCode.ABORTED
@@ -191,9 +179,7 @@ async def test_trailing_metadata_of_an_error():
 MESSAGES = ["", "plain", "100 %", "%41%", "täxt €uro 🐍", "line\nbreak\r\n\t", " blanks ", "\x00\x1f\x7f"]
 
 
-async def test_status_codes_and_messages():
-    """Every status but OK, and messages of all sorts, reach the client unchanged."""
-
+async def test_grpcio_client_gets_every_status_code_and_message_unchanged():
     class Failing(Echo):
         async def unary(self, request):
             number, _, text = request.decode().partition(":")
@@ -210,9 +196,7 @@ async def test_status_codes_and_messages():
         await in_thread(calls, stub)
 
 
-async def test_status_after_replies():
-    """An error after some replies lets them through first."""
-
+async def test_grpcio_client_gets_the_responses_sent_before_an_error():
     class Failing(Echo):
         async def count(self, request):
             yield b"1"
@@ -229,9 +213,7 @@ async def test_status_after_replies():
         assert (error.code(), error.details()) == (grpc.StatusCode.DATA_LOSS, "gone")
 
 
-async def test_status_details():
-    """Status details are what grpcio-status reads out of the trailers."""
-
+async def test_grpcio_client_reads_status_details_from_the_grpclib_codec():
     class Failing(Echo):
         async def unary(self, request):
             raise GRPCError(Status.NOT_FOUND, "nobody", [ErrorInfo(reason="TEST", domain="echo")])
@@ -244,9 +226,7 @@ async def test_status_details():
         assert info == ErrorInfo(reason="TEST", domain="echo")
 
 
-async def test_exception_in_the_handler(caplog):
-    """An exception of a handler is UNKNOWN without its text."""
-
+async def test_grpcio_client_gets_unknown_without_the_handlers_exception_text(caplog):
     class Failing(Echo):
         async def unary(self, request):
             raise ValueError("secret")
@@ -259,8 +239,7 @@ async def test_exception_in_the_handler(caplog):
 
 
 @pytest.mark.parametrize("path", ["/test.Echo/No", "/no.Service/Unary"])
-async def test_unimplemented(path):
-    """An unknown method, or service, is UNIMPLEMENTED, for each kind of call."""
+async def test_grpcio_client_gets_unimplemented_for_an_unknown_method(path):
     async with our_server() as (_, stub):
         channel = stub.channel
         for kind, request in (
@@ -273,8 +252,7 @@ async def test_unimplemented(path):
             assert error.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
-async def test_compressed_request_where_compression_is_switched_off():
-    """A call that compresses is told UNIMPLEMENTED, and the next one without compression succeeds."""
+async def test_compressed_request_is_unimplemented_if_compression_is_disabled():
     async with our_server(settings=ServerSettings(accept_compression=())) as (_, stub):
         error = await in_thread(failing, stub.unary, b"x" * 1_000, compression=grpc.Compression.Gzip)
         assert error.code() is grpc.StatusCode.UNIMPLEMENTED
@@ -306,9 +284,7 @@ class _Waiting(Echo):
         await self._wait()
 
 
-async def test_server_sees_the_deadline():
-    """The handler knows how much time the client gives it, and that there is no end when the client names none."""
-
+async def test_our_handler_sees_the_deadline_of_a_grpcio_client():
     class Asked(Echo):
         async def unary(self, request):
             deadline = current_call().deadline
@@ -321,8 +297,7 @@ async def test_server_sees_the_deadline():
             assert 0.95 * timeout < seen < 1.05 * timeout  # grpcio rounds
 
 
-async def test_deadline():
-    """A deadline ends the call with DEADLINE_EXCEEDED at the client, and cancels the handler."""
+async def test_grpcio_client_deadline_fails_the_call_and_cancels_our_handler():
     service = _Waiting()
     async with our_server(service) as (_, stub):
 
@@ -334,8 +309,7 @@ async def test_deadline():
         await service.cancelled.wait()
 
 
-async def test_deadline_within_a_stream():
-    """A deadline ends a stream that has begun."""
+async def test_grpcio_client_deadline_ends_an_open_stream():
     service = _Waiting()
 
     def call(stub):
@@ -348,8 +322,7 @@ async def test_deadline_within_a_stream():
         await service.cancelled.wait()
 
 
-async def test_server_enforces_the_deadline():
-    """Our server ends an overdue call by itself: the trailers say so, not only the client's clock."""
+async def test_our_server_enforces_the_grpc_timeout_header_itself():
     service = _Waiting()
 
     def call(stub, timeout):
@@ -366,8 +339,7 @@ async def test_server_enforces_the_deadline():
         await service.cancelled.wait()
 
 
-async def test_client_cancels():
-    """A call that the client cancels cancels the handler."""
+async def test_grpcio_client_cancelling_a_unary_call_cancels_our_handler():
     service = _Waiting()
     async with our_server(service) as (_, stub):
         future = stub.unary.future(b"")
@@ -377,8 +349,7 @@ async def test_client_cancels():
         assert future.cancelled()
 
 
-async def test_client_leaves_a_stream():
-    """A stream that the client cancels in the middle cancels the handler."""
+async def test_grpcio_client_cancelling_a_stream_cancels_our_handler():
     service = _Waiting()
 
     def call(stub):
@@ -391,8 +362,7 @@ async def test_client_leaves_a_stream():
         await service.cancelled.wait()
 
 
-async def test_client_disconnects():
-    """A client that goes away cancels the handlers of all its calls."""
+async def test_grpcio_client_disconnect_cancels_our_handler():
     service = _Waiting()
     async with our_server(service) as (_, stub):
         future = stub.unary.future(b"")
@@ -402,9 +372,7 @@ async def test_client_disconnects():
         await service.cancelled.wait()
 
 
-async def test_server_cancels():
-    """A handler that cancels its call gives the client CANCELLED."""
-
+async def test_grpcio_client_gets_cancelled_when_our_handler_cancels():
     class Cancelling(Echo):
         async def chat(self, stream):
             await stream.send_message(b"here")
@@ -427,8 +395,7 @@ async def test_server_cancels():
         assert (await in_thread(call, stub)).code() is grpc.StatusCode.CANCELLED
 
 
-async def test_close():
-    """A server that closes ends calls in flight with UNAVAILABLE."""
+async def test_grpcio_call_in_flight_is_unavailable_when_our_server_closes():
     service = _Waiting()
     async with our_server(service) as (server, stub):
         future = stub.unary.future(b"")
@@ -442,8 +409,7 @@ async def test_close():
 # --- sizes and numbers -----------------------------------------------------------------------------
 
 
-async def test_large_messages():
-    """16 MiB go both ways, in unary calls and in streams, with the limits raised."""
+async def test_grpcio_client_exchanges_16_mib_messages_with_raised_limits():
     large = bytes(range(256)) * (16 * MIB // 256)
 
     def calls(stub):
@@ -455,9 +421,7 @@ async def test_large_messages():
         await in_thread(calls, stub)
 
 
-async def test_too_large_messages():
-    """A message over our limit, or over the client's, is RESOURCE_EXHAUSTED; one at the limit passes."""
-
+async def test_grpcio_client_gets_resource_exhausted_for_oversized_messages():
     class Large(Echo):
         async def sum(self, requests):
             return bytes(4 * MIB + 1)
@@ -476,9 +440,7 @@ async def test_too_large_messages():
         await in_thread(calls, stub)
 
 
-async def test_many_calls_at_once():
-    """Calls beyond the concurrent streams that we allow wait at the client, and all succeed."""
-
+async def test_grpcio_calls_beyond_our_stream_limit_all_succeed():
     def calls(stub):
         futures = [stub.unary.future(b"%d" % number) for number in range(500)]
         assert [future.result(timeout=15) for future in futures] == [b"%d" % number for number in range(500)]
@@ -487,8 +449,7 @@ async def test_many_calls_at_once():
         await in_thread(calls, stub)
 
 
-async def test_many_streams_at_once():
-    """Streams that all send and receive share the connection fairly enough to end."""
+async def test_concurrent_streams_of_a_grpcio_client_all_complete():
     requests = [b"%d" % number * 1_000 for number in range(50)]
 
     def calls(stub):
@@ -499,9 +460,7 @@ async def test_many_streams_at_once():
         await in_thread(calls, stub)
 
 
-async def test_unread_requests():
-    """Requests that the handler does not read cost no credit: later calls on the connection do not stall."""
-
+async def test_unread_grpcio_requests_do_not_exhaust_the_connection_window():
     class Careless(Echo):
         async def sum(self, requests):
             return b"enough"
@@ -514,8 +473,7 @@ async def test_unread_requests():
         await in_thread(calls, stub)
 
 
-async def test_back_pressure():
-    """A client that does not read stops the handler; when it reads, everything arrives."""
+async def test_slow_grpcio_client_applies_backpressure_to_our_handler():
     sent = 0
 
     class Pushing(Echo):
@@ -553,8 +511,8 @@ async def test_back_pressure():
 
 
 @pytest.mark.parametrize("text", ["the reason is this. " * 1_000, "äöü€" * 2_000])
-async def test_a_status_message_that_is_too_long(text):
-    """It arrives cut, with its status, and not at random: grpcio's client may refuse what is half as large already."""
+async def test_overlong_status_message_reaches_grpcio_truncated(text):
+    """grpcio's client rejects large trailers at random, so the call is repeated."""
 
     class Verbose(Echo):
         async def unary(self, request):
@@ -569,8 +527,7 @@ async def test_a_status_message_that_is_too_long(text):
 
 
 @pytest.mark.stress
-async def test_cancelled_calls_to_an_unknown_method():
-    """1,000 calls to a method that is not there, each cancelled at once, hurt none of 12 honest ones beside them."""
+async def test_cancelled_calls_to_an_unknown_method_do_not_disturb_other_calls():
     held, cancelled = anyio.Event(), 1_000
 
     class Holding(Echo):

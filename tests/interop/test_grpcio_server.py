@@ -31,29 +31,25 @@ UNLIMITED = (("grpc.max_receive_message_length", -1), ("grpc.max_send_message_le
 # --- the four kinds --------------------------------------------------------------------------------
 
 
-async def test_unary():
-    """A unary call carries its message and its reply, empty ones too."""
+async def test_our_client_gets_unary_responses_from_grpcio():
     async with our_client() as (_, stub):
         assert await stub.unary(b"hello") == b"hello"
         assert await stub.unary(b"") == b""
 
 
-async def test_server_streaming():
-    """A server-streaming call gives all replies in order, or none."""
+async def test_our_client_receives_a_grpcio_server_stream_in_order():
     async with our_client() as (_, stub):
         assert [reply async for reply in stub.count(b"1000")] == [b"%d" % number for number in range(1000)]
         assert [reply async for reply in stub.count(b"0")] == []
 
 
-async def test_client_streaming():
-    """A client-streaming call takes all requests, or none."""
+async def test_grpcio_server_receives_our_whole_client_stream():
     async with our_client() as (_, stub):
         assert await stub.sum([b"%d" % number for number in range(1000)]) == b"499500"
         assert await stub.sum([]) == b"0"
 
 
-async def test_full_duplex():
-    """A full-duplex call carries requests and replies at once, or none."""
+async def test_our_client_completes_a_bidi_stream_with_grpcio():
     async with our_client() as (_, stub):
         async with stub.chat() as stream:
             stream.start_sender([b"%d" % number for number in range(1000)])
@@ -63,8 +59,7 @@ async def test_full_duplex():
             assert await stream.recv_message() is None
 
 
-async def test_ping_pong():
-    """Each request of a full-duplex call depends on the reply before it."""
+async def test_our_client_alternates_requests_and_responses_with_grpcio():
     async with our_client() as (_, stub), stub.chat() as stream:
         number = 1
         while number < 2**20:
@@ -74,9 +69,7 @@ async def test_ping_pong():
         assert await stream.recv_message() is None
 
 
-async def test_early_answer():
-    """A server that answers a stream before its end ends the call with OK."""
-
+async def test_our_client_gets_ok_when_grpcio_ends_a_stream_early():
     class Early(GrpcioEcho):
         def chat(self, requests, context):
             yield next(requests)
@@ -120,8 +113,7 @@ class _Metadata(GrpcioEcho):
         context.abort(grpc.StatusCode.ABORTED, "with metadata")
 
 
-async def test_metadata():
-    """Metadata of all sorts survives the way there and back, in headers and in trailers."""
+async def test_our_metadata_round_trips_through_a_grpcio_server():
     async with our_client(_Metadata()) as (_, stub), stub.chat(metadata=METADATA) as stream:
         await stream.send_request(end=True)
         await stream.recv_initial_metadata()
@@ -131,8 +123,7 @@ async def test_metadata():
             assert sorted((key, value) for key, value in got.items() if key.startswith("key")) == sorted(METADATA)
 
 
-async def test_trailing_metadata_of_an_error():
-    """An error that is a trailers-only response carries trailing metadata, and has no initial metadata."""
+async def test_our_client_gets_the_metadata_of_a_trailers_only_grpcio_error():
     async with our_client(_Metadata()) as (_, stub):
         with pytest.raises(RpcError) as caught:
             await stub.unary(b"")
@@ -149,8 +140,7 @@ async def test_trailing_metadata_of_an_error():
 MESSAGES = ["", "plain", "100 %", "%41%", "täxt €uro 🐍", "line\nbreak\r\n\t", " blanks ", "\x01\x1f\x7f"]
 
 
-async def test_status_codes_and_messages():
-    """Every status but OK, and messages of all sorts, reach the caller unchanged."""
+async def test_our_client_gets_every_grpcio_status_code_and_message_unchanged():
     codes = {code.value[0]: code for code in grpc.StatusCode}
 
     class Failing(GrpcioEcho):
@@ -170,9 +160,7 @@ async def test_status_codes_and_messages():
             assert await error(13, text) == (13, text)
 
 
-async def test_status_after_replies():
-    """An error after some replies lets them through first."""
-
+async def test_our_client_gets_the_responses_sent_before_a_grpcio_error():
     class Failing(GrpcioEcho):
         def count(self, request, context):
             yield b"1"
@@ -187,8 +175,7 @@ async def test_status_after_replies():
         assert (caught.value.status, caught.value.message) == (Status.DATA_LOSS, "gone")
 
 
-async def test_status_details():
-    """What grpcio-status puts into the trailers are the details of the error."""
+async def test_our_client_decodes_grpcio_status_details_with_the_grpclib_codec():
     info = ErrorInfo(reason="TEST", domain="echo")
     packed = Any()
     packed.Pack(info)
@@ -206,8 +193,7 @@ async def test_status_details():
 
 
 @pytest.mark.parametrize("path", ["/test.Echo/No", "/no.Service/Unary"])
-async def test_unimplemented(path):
-    """An unknown method, or service, is UNIMPLEMENTED, for each kind of call."""
+async def test_unknown_method_of_a_grpcio_server_is_unimplemented(path):
     async with our_client() as (_, stub):
         for cardinality in Cardinality:
             async with stub.channel.request(path, cardinality, bytes, bytes) as stream:
@@ -217,7 +203,7 @@ async def test_unimplemented(path):
             assert caught.value.status is Status.UNIMPLEMENTED
 
 
-async def test_compressing_server():
+async def test_response_in_an_encoding_we_did_not_accept_fails_with_internal():
     """A reply that the server compresses although we accept nothing is INTERNAL (compression.md); the channel lives."""
 
     class Compressing(GrpcioEcho):
@@ -276,8 +262,7 @@ NEVER = 1e12
 """grpcio gives hundreds of years where no deadline was sent."""
 
 
-async def test_server_sees_the_deadline():
-    """The server knows how much time we give it, and that there is no end when we name none."""
+async def test_grpcio_server_sees_our_deadline():
     async with our_client(_Asked()) as (_, stub):
         assert float(await stub.unary(b"")) > NEVER
         for timeout in (5, 30, 7_200, 10_000_000):
@@ -285,8 +270,7 @@ async def test_server_sees_the_deadline():
             assert 0.95 * timeout < seen <= 1.05 * timeout
 
 
-async def test_deadline():
-    """A deadline ends the call with DEADLINE_EXCEEDED, and cancels it at the server."""
+async def test_our_deadline_fails_the_call_and_cancels_the_grpcio_handler():
     service = _Waiting()
     async with our_client(service) as (_, stub):
 
@@ -299,8 +283,7 @@ async def test_deadline():
         await service.cancelled.wait()
 
 
-async def test_deadline_within_a_stream():
-    """A deadline ends a stream that has begun."""
+async def test_our_deadline_ends_an_open_stream_to_grpcio():
     service = _Waiting()
     async with our_client(service) as (_, stub), stub.chat(timeout=1) as stream:
         await stream.send_request()
@@ -312,8 +295,7 @@ async def test_deadline_within_a_stream():
 
 
 @pytest.mark.parametrize("how", ["inherited", "detached"])
-async def test_deadline_is_passed_on(how):
-    """A call made inside a handler has the deadline of the call being handled, unless it is detached."""
+async def test_nested_call_inherits_the_handlers_deadline_unless_detached(how):
     async with our_client(_Asked()) as (_, inner):
 
         class Passing(Echo):
@@ -329,8 +311,7 @@ async def test_deadline_is_passed_on(how):
             assert 25 < seen <= 31 if how == "inherited" else seen > NEVER
 
 
-async def test_client_cancels():
-    """A call cancelled by its scope is cancelled at the server."""
+async def test_cancel_scope_cancels_the_call_on_the_grpcio_server():
     service = _Waiting()
     async with our_client(service) as (_, stub):
         async with anyio.create_task_group() as tasks:
@@ -341,8 +322,7 @@ async def test_client_cancels():
 
 
 @pytest.mark.parametrize("how", ["cancel", "leave"])
-async def test_client_leaves_a_stream(how):
-    """A stream that is cancelled, or left by its block, is cancelled at the server."""
+async def test_abandoned_stream_is_cancelled_on_the_grpcio_server(how):
     service = _Waiting()
     async with our_client(service) as (_, stub):
         async with stub.chat() as stream:
@@ -353,8 +333,7 @@ async def test_client_leaves_a_stream(how):
         await service.cancelled.wait()
 
 
-async def test_channel_closes():
-    """A channel that closes cancels its calls at the server, and fails them here with UNAVAILABLE."""
+async def test_channel_close_fails_calls_and_cancels_them_on_the_grpcio_server():
     service = _Waiting()
     async with our_client(service) as (_, stub), anyio.create_task_group() as tasks:
 
@@ -369,9 +348,7 @@ async def test_channel_closes():
         await service.cancelled.wait()
 
 
-async def test_server_cancels():
-    """A call that the server cancels is CANCELLED here."""
-
+async def test_our_client_gets_cancelled_when_the_grpcio_handler_cancels():
     class Cancelling(GrpcioEcho):
         def chat(self, requests, context):
             yield b"here"
@@ -387,8 +364,7 @@ async def test_server_cancels():
         assert caught.value.status is Status.CANCELLED
 
 
-async def test_server_stops_at_once():
-    """Calls in flight fail when the server stops without grace, with what it says or UNAVAILABLE."""
+async def test_calls_in_flight_fail_when_grpcio_stops_without_grace():
     service = _Waiting()
     async with our_client(service) as (server, stub), anyio.create_task_group() as tasks:
 
@@ -405,8 +381,7 @@ async def test_server_stops_at_once():
 # --- sizes and numbers -----------------------------------------------------------------------------
 
 
-async def test_large_messages():
-    """16 MiB go both ways, in unary calls and in streams, with the limits raised."""
+async def test_our_client_exchanges_16_mib_messages_with_grpcio():
     large = bytes(range(256)) * (16 * MIB // 256)
     settings = ChannelSettings(max_receive_message=16 * MIB)
     async with our_client(settings=settings, options=UNLIMITED) as (_, stub):
@@ -416,9 +391,7 @@ async def test_large_messages():
             assert [reply async for reply in stream] == [large, b"", large]
 
 
-async def test_too_large_messages():
-    """A message over our limit, or over the server's, is RESOURCE_EXHAUSTED; one at the limit passes."""
-
+async def test_oversized_message_to_or_from_grpcio_is_resource_exhausted():
     class Large(GrpcioEcho):
         def sum(self, requests, context):
             return bytes(4 * MIB + 1)
@@ -437,8 +410,7 @@ async def test_too_large_messages():
         assert await stub.unary(b"again") == b"again"
 
 
-async def test_send_limit():
-    """A message over our own limit for sending is RESOURCE_EXHAUSTED without being sent."""
+async def test_message_over_the_send_limit_is_resource_exhausted():
     settings = ChannelSettings(max_send_message=1_000)
     async with our_client(settings=settings) as (_, stub):
         with pytest.raises(RpcError) as caught:
@@ -447,8 +419,7 @@ async def test_send_limit():
         assert await stub.unary(bytes(1_000)) == bytes(1_000)
 
 
-async def test_many_calls_at_once():
-    """Calls beyond the concurrent streams that the server allows wait here, and all succeed."""
+async def test_calls_beyond_grpcios_stream_limit_all_succeed():
     # Its overload protection would refuse calls within the limit as well, while it cleans up after earlier ones.
     options = [("grpc.max_concurrent_streams", 5), ("grpc.http.overload_protection", 0)]
     async with our_client(options=options) as (_, stub):
@@ -461,8 +432,7 @@ async def test_many_calls_at_once():
                 tasks.start_soon(call, number)
 
 
-async def test_many_streams_at_once():
-    """Streams that all send and receive share the connection fairly enough to end."""
+async def test_concurrent_streams_to_a_grpcio_server_all_complete():
     requests = [b"%d" % number * 1_000 for number in range(50)]
     async with our_client() as (_, stub), anyio.create_task_group() as tasks:
 
@@ -475,9 +445,7 @@ async def test_many_streams_at_once():
             tasks.start_soon(call)
 
 
-async def test_unread_replies():
-    """Streams left with unread replies cost no credit: later calls on the connection do not stall."""
-
+async def test_unread_grpcio_responses_do_not_exhaust_the_connection_window():
     class Generous(GrpcioEcho):
         def count(self, request, context):
             for _ in range(3):
@@ -490,8 +458,7 @@ async def test_unread_replies():
         assert await stub.unary(b"alive") == b"alive"
 
 
-async def test_back_pressure():
-    """Sending waits while the server does not read; when it reads, everything arrives."""
+async def test_slow_grpcio_server_applies_backpressure_to_our_sender():
     proceed = threading.Event()
 
     class Slow(GrpcioEcho):
@@ -522,8 +489,7 @@ async def test_back_pressure():
         assert result == [b"20000000"]
 
 
-async def test_reconnect():
-    """After the server has gone and another has come, the next call connects by itself."""
+async def test_channel_reconnects_after_a_grpcio_server_restart():
     async with grpcio_server() as (first, target):
         async with Channel(target, codec=RawCodec()) as channel:
             stub = EchoStub(channel)

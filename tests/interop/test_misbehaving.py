@@ -58,8 +58,9 @@ class _Grpcio:
 
 @pytest.mark.parametrize("client", ["orbit", "grpcio"])
 @pytest.mark.parametrize("case", SERVERS)
-async def test_case(case, client, protocol, anyio_backend, record_property):
-    """The client does what the case demands, and the server has nothing to complain of."""
+async def test_client_passes_the_http2_interop_case_of_a_misbehaving_server(
+    case, client, protocol, anyio_backend, record_property
+):
     reason = NO_PADDING if case == "data_frame_padding" and client == "grpcio" else None
     record_property("interop", (case, f"{client}→http2_test", "plain", anyio_backend, reason))
     if reason:
@@ -75,8 +76,7 @@ async def test_case(case, client, protocol, anyio_backend, record_property):
 
 
 @pytest.mark.parametrize("window", [256, 1_000, 262_144])
-async def test_a_client_that_pads(window, protocol, anyio_backend, record_property):
-    """data_frame_padding the other way: a message larger than the server's window, in padded frames."""
+async def test_server_accepts_a_padded_message_larger_than_its_window(window, protocol, anyio_backend, record_property):
     record_property("interop", ("data_frame_padding", "http2_test→orbit", "plain", anyio_backend, None))
     async with Server(services(protocol.ours), settings=ServerSettings(stream_window=window)) as server:
         [target] = await server.listen("127.0.0.1:0")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import socket
 import subprocess
 
 import anyio
@@ -14,6 +13,7 @@ from orbit_net.client import BackoffPolicy, Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
+from support.etcd_server import free_ports
 
 NGINX = shutil.which("nginx", path="/usr/sbin:/usr/bin:/usr/local/sbin:/usr/local/bin")
 
@@ -60,13 +60,6 @@ http {{
 """
 
 
-def free_port():
-    """Return a port that nobody uses; nginx has no way to be given a socket, or to say what it chose."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
 class Place:
     """An address on which one server follows another; ``go`` has the present one drain, ``begun`` counts them."""
 
@@ -89,9 +82,8 @@ class Place:
 
 
 @pytest.mark.parametrize("keepalive", [1, 16])
-async def test_two_servers_behind_nginx_are_drained_in_turn(keepalive, tmp_path):
-    """A server drains, another takes its address, and the clients of nginx see nothing of it."""
-    port, places = free_port(), [Place(), Place()]
+async def test_no_call_through_nginx_fails_while_its_backends_drain_in_turn(keepalive, tmp_path):
+    port, places = free_ports(1)[0], [Place(), Place()]
     async with anyio.create_task_group() as tasks:
         for place in places:
             await tasks.start(place.run)

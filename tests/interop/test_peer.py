@@ -1,4 +1,4 @@
-"""The other implementation is here."""
+"""Reports a skip when grpcio is missing, since the other interop tests are then not collected."""
 
 import pytest
 

@@ -194,8 +194,7 @@ async def test_our_generated_stub_calls_grpcio(ours, theirs, grpcio_depot):
             assert [parcel async for parcel in stream] == belt(messages, [full, empty])
 
 
-async def test_google_protobuf_messages_to_grpcio(theirs, grpcio_depot):
-    """Messages of google.protobuf need no codec of their own on our channel."""
+async def test_our_channel_sends_google_protobuf_messages_to_grpcio(theirs, grpcio_depot):
     messages, parcel = theirs.messages, theirs.messages.Parcel
     full, empty = their_parcel(messages), parcel()
     async with Channel(grpcio_depot) as channel:

@@ -62,16 +62,13 @@ async def _served(*services: Any) -> Any:
         yield ask
 
 
-async def test_lists_services(garden: ModuleType) -> None:
-    """The services of the server are listed, reflection itself among them."""
+async def test_grpcio_reflection_client_lists_our_services(garden: ModuleType) -> None:
     async with _served(garden.GardenBase(), GrpcHealthService(HealthRegistry()), OrbitHealthService()) as ask:
         names = await ask(lambda channel: list(ProtoReflectionDescriptorDatabase(channel).get_services()))
     assert names == ["garden.v1.Garden", "grpc.health.v1.Health", *OURS, "orbit.shared.HealthService"]
 
 
-async def test_describes_a_users_file(garden: ModuleType) -> None:
-    """From the name of a service, a pool of google.protobuf builds everything that the service needs."""
-
+async def test_grpcio_reflection_client_builds_a_service_with_all_its_types(garden: ModuleType) -> None:
     def describe(channel: grpc.Channel) -> None:
         pool = DescriptorPool(ProtoReflectionDescriptorDatabase(channel))
         service = pool.FindServiceByName("garden.v1.Garden")
@@ -93,9 +90,7 @@ async def test_describes_a_users_file(garden: ModuleType) -> None:
         await ask(describe)
 
 
-async def test_calls_with_what_it_learned(garden: ModuleType) -> None:
-    """A client that has no generated code calls a method by what reflection told."""
-
+async def test_client_without_generated_code_calls_a_method_through_reflection(garden: ModuleType) -> None:
     class Garden(garden.GardenBase):  # type: ignore[misc, name-defined]
         async def sow(self, request: Any) -> Any:
             request.name = request.name.upper()
@@ -113,9 +108,7 @@ async def test_calls_with_what_it_learned(garden: ModuleType) -> None:
     assert answer.soil.kind == 2
 
 
-async def test_extensions(garden: ModuleType) -> None:
-    """Extensions are found by number, nested ones too; a message has its list of them, which may be empty."""
-
+async def test_reflection_finds_extensions_by_number_and_name(garden: ModuleType) -> None:
     def find(channel: grpc.Channel) -> None:
         database = ProtoReflectionDescriptorDatabase(channel)
         assert list(database.FindAllExtensionNumbers("garden.soil.Soil")) == [100, 101]
@@ -132,9 +125,7 @@ async def test_extensions(garden: ModuleType) -> None:
         await ask(find)
 
 
-async def test_what_is_not_there(garden: ModuleType) -> None:
-    """Names that nobody defined are NOT_FOUND, which that client shows as a KeyError."""
-
+async def test_reflection_reports_unknown_files_and_symbols_as_not_found(garden: ModuleType) -> None:
     def find(channel: grpc.Channel) -> None:
         database = ProtoReflectionDescriptorDatabase(channel)
         for question in (
@@ -148,8 +139,7 @@ async def test_what_is_not_there(garden: ModuleType) -> None:
         await ask(find)
 
 
-async def test_files_are_what_protoc_made(garden: ModuleType, tmp_path: Path) -> None:
-    """Each file arrives as protoc describes it, but for the comments."""
+async def test_reflection_returns_the_same_descriptors_as_protoc(garden: ModuleType, tmp_path: Path) -> None:
     from google.protobuf.descriptor_pb2 import FileDescriptorSet
     from grpc_tools import protoc
 

@@ -1,4 +1,4 @@
-"""Retries between us and grpcio, which has gRFC A6 too."""
+"""Retries and hedging (gRFC A6), with grpcio on either side."""
 
 import json
 import threading
@@ -12,6 +12,7 @@ from orbit_net.status import Status
 from support.delays import retrying
 from support.echo import Echo
 from support.grpcio_peer import GrpcioEcho, in_thread, our_client, our_server
+from support.settle import until
 
 pytestmark = pytest.mark.anyio
 
@@ -44,24 +45,21 @@ class Unready(GrpcioEcho):
         return self._answer(b"".join(requests), context)
 
 
-async def test_our_unary_call():
-    """Our client tries again until a grpcio server is ready, and numbers its attempts."""
+async def test_our_client_retries_a_grpcio_server_and_numbers_its_attempts():
     service = Unready(3)
     async with our_client(service, given={"service_config": QUICK}) as (_, stub):
         assert await stub.unary(b"x") == b"ready"
     assert service.seen == [(number, b"x") for number in (None, "1", "2", "3")]
 
 
-async def test_our_client_stream():
-    """A stream of requests is sent again as a whole."""
+async def test_retried_client_stream_resends_all_requests_to_grpcio():
     service = Unready(2)
     async with our_client(service, given={"service_config": QUICK}) as (_, stub):
         assert await stub.sum([b"1", b"2", b"3"]) == b"ready"
     assert [request for _, request in service.seen] == [b"123"] * 3
 
 
-async def test_our_attempts_end():
-    """After the fourth failure the call fails."""
+async def test_retries_against_grpcio_stop_at_max_attempts():
     service = Unready(9)
     async with our_client(service, given={"service_config": QUICK}) as (_, stub):
         with pytest.raises(RpcError) as raised:
@@ -70,8 +68,7 @@ async def test_our_attempts_end():
     assert len(service.seen) == 4
 
 
-async def test_their_pushback():
-    """A grpcio server that forbids further attempts is heard."""
+async def test_negative_pushback_from_grpcio_stops_our_retries():
     service = Unready(9, grpc_retry_pushback_ms="-1")
     async with our_client(service, given={"service_config": QUICK}) as (_, stub):
         with pytest.raises(RpcError):
@@ -100,16 +97,14 @@ def options(config):
     return [("grpc.enable_retries", 1), ("grpc.service_config", json.dumps(config))]
 
 
-async def test_their_call():
-    """A grpcio client with the same service config tries our server again."""
+async def test_our_server_sees_the_attempt_numbers_of_grpcio_retries():
     service = Refusing(3)
     async with our_server(service, options=options(QUICK)) as (_, stub):
         assert await in_thread(stub.unary, b"x", timeout=10) == b"ready"
     assert service.seen == [0, 1, 2, 3]
 
 
-async def test_our_pushback_forbids():
-    """A grpcio client hears our server forbid further attempts."""
+async def test_our_negative_pushback_stops_grpcio_retries():
     service = Refusing(9, grpc_retry_pushback_ms="-1")
     async with our_server(service, options=options(QUICK)) as (_, stub):
         with pytest.raises(grpc.RpcError) as raised:
@@ -118,10 +113,86 @@ async def test_our_pushback_forbids():
     assert service.seen == [0]
 
 
-async def test_our_pushback_delays():
-    """A grpcio client takes the delay of our server instead of its own, which would be an hour."""
+async def test_our_pushback_delay_overrides_grpcios_backoff():
     service = Refusing(1, grpc_retry_pushback_ms="10")
     config = retrying(initialBackoff="3600s", maxBackoff="3600s")
     async with our_server(service, options=options(config)) as (_, stub):
         assert await in_thread(stub.unary, b"x", timeout=10) == b"ready"
     assert service.seen == [0, 1]
+
+
+HEDGED = {
+    "methodConfig": [
+        {
+            "name": [{"service": "test.Echo"}],
+            "hedgingPolicy": {"maxAttempts": 3, "hedgingDelay": "0.05s", "nonFatalStatusCodes": ["UNAVAILABLE"]},
+        }
+    ]
+}
+
+
+class Stuck(GrpcioEcho):
+    """Answers from the third attempt on; tells what became of the others."""
+
+    def __init__(self):
+        self.seen = []
+        self.cancelled = []
+        self.lock = threading.Lock()
+
+    def _number(self, context):
+        number = int(dict(context.invocation_metadata()).get(ATTEMPTS, "0"))
+        with self.lock:
+            self.seen.append(number)
+        return number
+
+    def _wait(self, context, number):
+        over = threading.Event()
+        context.add_callback(over.set)
+        over.wait(10)
+        with self.lock:
+            self.cancelled.append(number)
+
+    def unary(self, request, context):
+        number = self._number(context)
+        if number < 2:
+            self._wait(context, number)
+        return request
+
+    def sum(self, requests, context):
+        number = self._number(context)
+        whole = b"".join(requests)
+        if number < 2:
+            self._wait(context, number)
+        return whole
+
+    def count(self, request, context):
+        number = self._number(context)
+        if number == 0:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "not here")
+        context.abort(grpc.StatusCode.NOT_FOUND, "nor there")
+        yield b""
+
+
+@pytest.mark.parametrize("kind", ["unary", "stream"])
+async def test_losing_hedges_are_cancelled_on_the_grpcio_server(kind):
+    service = Stuck()
+    async with our_client(service, given={"service_config": HEDGED}) as (_, stub):
+        if kind == "unary":
+            assert await stub.unary(b"x", timeout=10) == b"x"
+        else:
+            assert await stub.sum([b"1", b"2", b"3"], timeout=10) == b"123"
+        assert sorted(service.seen) == [0, 1, 2]
+        await until(lambda: len(service.cancelled) == 2)
+        assert sorted(service.cancelled) == [0, 1]
+        tally = stub.channel.hedging
+        assert (tally.hedges, tally.cancelled, tally.duplicates) == (2, 2, 0)
+
+
+async def test_hedging_continues_after_a_non_fatal_status_and_stops_on_a_fatal_one():
+    service = Stuck()
+    async with our_client(service, given={"service_config": HEDGED}) as (_, stub):
+        with pytest.raises(RpcError, match="nor there") as raised:
+            async for _ in stub.count(b"1", timeout=10):
+                pass
+        assert raised.value.status is Status.NOT_FOUND
+        assert service.seen == [0, 1]

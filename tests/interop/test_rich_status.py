@@ -53,9 +53,7 @@ class Failing(Echo):
 
 
 @pytest.mark.parametrize("given", [{}, {"status_details_codec": StatusDetailsCodec()}], ids=["default", "codec"])
-async def test_what_our_server_sends(given):
-    """grpcio-status reads status, text and each message, in trailers-only answers and after a message."""
-
+async def test_grpcio_status_reads_our_rich_error_details(given):
     def read(error):
         status = rpc_status.from_call(error)
         assert (status.code, status.message) == (3, "nö %")
@@ -82,8 +80,7 @@ class TheirFailing(GrpcioEcho):
         context.abort_with_status(rpc_status.to_status(status))
 
 
-async def test_what_our_client_reads():
-    """Bytes and messages by default; the messages alone with a codec."""
+async def test_our_client_reads_rich_error_details_from_grpcio_status():
     async with our_client(TheirFailing()) as (_, stub):
         with pytest.raises(RpcError) as raised:
             await stub.unary(b"x", timeout=10)
@@ -102,8 +99,7 @@ CODEC = StatusDetailsCodec()
 
 
 @pytest.mark.parametrize("detail", EACH, ids=lambda detail: type(detail).__name__)
-def test_the_bytes_are_those_of_googleapis(detail):
-    """The published classes read what we write, each field under its name, and we read what they write."""
+def test_error_details_round_trip_through_the_googleapis_classes(detail):
     rich = TheirStatus.FromString(CODEC.encode(Status.ABORTED, "text", [detail]))
     assert (rich.code, rich.message) == (10, "text")
     message = getattr(theirs, type(detail).__name__)()
@@ -126,8 +122,7 @@ def fields_of(descriptor):
             yield from fields_of(field.message_type)
 
 
-def test_every_published_field_is_there():
-    """The standard messages have all the fields of googleapis, under their numbers."""
+def test_error_detail_messages_have_every_googleapis_field():
     pool = sys.modules[BadRequest.__module__].default_message_pool
     for detail in [*EACH, RichStatus()]:
         name = type(detail).__name__.replace("RichStatus", "Status")

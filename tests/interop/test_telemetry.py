@@ -77,8 +77,7 @@ class Relay(Echo):
         return await self._stub.unary(request)
 
 
-async def test_spans_of_both_are_one_trace(tracers, finished):
-    """From grpcio to our server, and from there to grpcio again, each with OpenTelemetry's own instrumentation."""
+async def test_grpcio_spans_and_ours_form_one_trace(tracers, finished):
     instrumentation = pytest.importorskip(
         "opentelemetry.instrumentation.grpc",
         reason="no spans of grpcio here: install opentelemetry-instrumentation-grpc",
@@ -114,8 +113,7 @@ def _point(point, unit):
     return frozenset(attributes.items()), (point.count, point.sum if unit == "By" else "some time")
 
 
-async def test_the_plugin_counts_the_same():
-    """A call in each direction: names, units, attributes and counts are equal."""
+async def test_call_metrics_equal_those_of_grpcios_opentelemetry_plugin():
     observability = pytest.importorskip("grpc_observability", reason="no plugin here: install grpcio-observability")
     theirs, ours = InMemoryMetricReader(), InMemoryMetricReader()
     plugin = observability.OpenTelemetryPlugin(

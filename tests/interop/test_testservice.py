@@ -117,8 +117,9 @@ def left_out(case, client, server):
 @pytest.mark.parametrize("case", cases.CASES)
 @pytest.mark.parametrize("transport", TRANSPORTS)
 @pytest.mark.parametrize(("client", "server"), PAIRS)
-async def test_case(case, client, server, transport, anyio_backend, record_property, request, monkeypatch):
-    """The case ends as its description demands."""
+async def test_grpc_interop_case_passes_for_each_client_and_server_pair(
+    case, client, server, transport, anyio_backend, record_property, request, monkeypatch
+):
     gap = cases.gap(case, client, server)
     reason = left_out(case, client, server)
     note = reason or (gap.reason if gap else None)
@@ -138,8 +139,7 @@ async def test_case(case, client, server, transport, anyio_backend, record_prope
             assert proxy.forwarded == 1
 
 
-def test_every_gap_has_a_reason():
-    """What a peer cannot do is said in words, about cases and peers that there are."""
+def test_every_skipped_interop_case_has_a_reason():
     for gap in cases.GAPS:
         assert gap.reason
         assert {gap.client, gap.server} <= {OURS, GRPCIO, GRPCJS, "*"}

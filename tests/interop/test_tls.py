@@ -51,8 +51,7 @@ def failing(call):
     return caught.value
 
 
-async def test_grpcio_calls_us(site):
-    """All four kinds of call of grpcio over TLS, with large messages."""
+async def test_grpcio_makes_all_rpc_kinds_to_our_server_over_tls(site):
     credentials = channel_credentials(site)
     async with our_server(tls=site.for_server(), credentials=credentials) as (_, stub):
         data = bytes(1_000_000)
@@ -62,8 +61,7 @@ async def test_grpcio_calls_us(site):
         assert await in_thread(lambda: list(stub.chat(iter([data, b"", data])))) == [data, b"", data]
 
 
-async def test_we_call_grpcio(site):
-    """All four kinds of call of ours over TLS, with large messages."""
+async def test_our_client_makes_all_rpc_kinds_to_grpcio_over_tls(site):
     given = {"tls": site.for_client()}
     async with our_client(credentials=server_credentials(site, verify=False), given=given) as (_, stub):
         data = bytes(1_000_000)
@@ -76,8 +74,7 @@ async def test_we_call_grpcio(site):
                 assert await stream.recv_message() == text
 
 
-async def test_grpcio_shows_its_certificate(site):
-    """With mTLS our handlers see who grpcio is; where it is optional, nobody is fine."""
+async def test_our_handler_sees_the_client_certificate_of_grpcio(site):
     credentials = channel_credentials(site, site.client)
     async with our_server(WhoCalls(), tls=site.for_mtls(), credentials=credentials) as (_, stub):
         assert await in_thread(stub.unary, b"") == b"client-1"
@@ -86,8 +83,7 @@ async def test_grpcio_shows_its_certificate(site):
         assert await in_thread(stub.unary, b"") == b"nobody"
 
 
-async def test_we_show_our_certificate(site):
-    """With mTLS grpcio's handlers see who we are."""
+async def test_grpcio_handler_sees_our_client_certificate(site):
     given = {"tls": site.with_certificate()}
     credentials = server_credentials(site, verify=True)
     async with our_client(WhoCallsGrpcio(), credentials=credentials, given=given) as (_, stub):
@@ -95,8 +91,7 @@ async def test_we_show_our_certificate(site):
 
 
 @pytest.mark.parametrize("kind", ["missing", "expired", "stranger"])
-async def test_we_refuse_grpcio(kind, site, caplog):
-    """grpcio's call is UNAVAILABLE, and our log says why."""
+async def test_our_server_rejects_and_logs_an_invalid_grpcio_client_certificate(kind, site, caplog):
     pair = {"missing": None, "expired": site.authority.expired(), "stranger": site.stranger.issue()}[kind]
     words = {"missing": "sent no certificate", "expired": "has expired", "stranger": "unknown authority"}[kind]
     async with our_server(tls=site.for_mtls(), credentials=channel_credentials(site, pair)) as (_, stub):
@@ -106,7 +101,7 @@ async def test_we_refuse_grpcio(kind, site, caplog):
 
 
 @pytest.mark.parametrize("kind", ["missing", "expired", "stranger"])
-async def test_grpcio_refuses_us(kind, site):
+async def test_client_certificate_rejected_by_grpcio_gives_unavailable_with_a_hint(kind, site):
     """Our call is UNAVAILABLE; grpcio sends no alert, so the text can only guess."""
     pair = {"missing": None, "expired": site.authority.expired(), "stranger": site.stranger.issue()}[kind]
     given = {"tls": site.for_client(pair)}
@@ -118,8 +113,7 @@ async def test_grpcio_refuses_us(kind, site):
     assert guess in caught.value.message
 
 
-async def test_grpcio_in_plain_text(site, caplog):
-    """grpcio in plain text fails on our TLS port, and our log says why; ours on grpcio's says it in the error."""
+async def test_plaintext_grpcio_peer_is_diagnosed_by_our_tls_server_and_client(site, caplog):
     async with our_server(tls=site.for_server()) as (_, stub):
         assert (await in_thread(failing, stub.unary)).code() is grpc.StatusCode.UNAVAILABLE
         await until(lambda: "in plain text, and this port expects TLS" in caplog.text)
@@ -128,16 +122,14 @@ async def test_grpcio_in_plain_text(site, caplog):
             await stub.unary(b"")
 
 
-async def test_plain_text_to_grpcio(site):
-    """Our plain-text call on grpcio's TLS port is UNAVAILABLE."""
+async def test_plaintext_call_to_a_grpcio_tls_port_is_unavailable(site):
     async with our_client(credentials=server_credentials(site, verify=False)) as (_, stub):
         with pytest.raises(RpcError) as caught:
             await stub.unary(b"")
     assert caught.value.status is Status.UNAVAILABLE
 
 
-async def test_a_name_override(site):
-    """grpcio's clients under another name are served as well."""
+async def test_grpcio_client_with_a_tls_name_override_is_served(site):
     tls = site.for_server(site.authority.issue(hosts=("node.example",)))
     options = [("grpc.ssl_target_name_override", "node.example")]
     async with our_server(tls=tls, credentials=channel_credentials(site), options=options) as (_, stub):

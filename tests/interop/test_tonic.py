@@ -1,16 +1,20 @@
-"""tonic as an Orbit-RS node uses it, against our services and our clients, on both loops."""
+"""A tonic peer that acts as an Orbit-RS node: health, keepalive, actors, transactions and Raft."""
 
 import itertools
+import json
+from contextlib import asynccontextmanager
 
 import anyio
 import pytest
 from grpclib.const import Status
 
 from orbit_net._rpc.http2 import ServerKeepaliveSettings
-from orbit_net.client import Channel
+from orbit_net.client import BackoffPolicy, Channel
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.errors import InvocationFailed, ProposalDropped
 from orbit_net.health import HealthRegistry, OrbitHealthService, ServingStatus
-from orbit_net.messaging import OrbitConnectionService
-from orbit_net.model import NodeId
+from orbit_net.messaging import ActorNode, LinkSettings, OrbitConnectionService
+from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo
 from orbit_net.proto.orbit.shared import (
     ConnectionInfoRequestProto,
     ConnectionInfoResponseProto,
@@ -22,6 +26,11 @@ from orbit_net.proto.orbit.shared import (
 )
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
 from orbit_net.server import Server, ServerSettings
+from orbit_net.transactions import GrpcTransactionMessageSender, Prepare, TransactionId, TransactionNode
+from support.patience import HANG
+from support.raftmembers import CONFIG, running, stand
+from support.settle import until
+from support.txnet import BankAccount
 from tonic_peer import missing, tonic, tonic_server, tonic_with_connections
 
 pytestmark = [pytest.mark.anyio, pytest.mark.skipif(bool(missing()), reason=str(missing()))]
@@ -35,15 +44,13 @@ async def no_actor(invocation):
 # --- tonic asks ----------------------------------------------------------------------------------
 
 
-async def test_tonic_is_told_who_we_are():
-    """GetConnectionInfo gives the node's own id."""
+async def test_tonic_gets_our_node_id_from_get_connection_info():
     async with Server([OrbitConnectionService(NodeId("n1", "space"), no_actor)]) as server:
         [target] = await server.listen("127.0.0.1:0")
         assert await tonic("info", target) == [{"event": "info", "node": "space:n1"}]
 
 
-async def test_tonic_checks_health():
-    """Check tells the state; a service that nobody registered is NOT_FOUND."""
+async def test_tonic_health_check_gets_the_status_or_not_found():
     registry = HealthRegistry()
     registry.set("orbit", ServingStatus.NOT_SERVING)
     async with Server([OrbitHealthService(registry)]) as server:
@@ -52,8 +59,7 @@ async def test_tonic_checks_health():
         assert (await tonic("check", target, service="ghost")).one("status")["code"] == Status.NOT_FOUND.value
 
 
-async def test_tonic_watches_health():
-    """The first state comes at once, and SERVICE_UNKNOWN for a service that nobody registered."""
+async def test_tonic_health_watch_gets_the_current_status_first():
     registry = HealthRegistry()
     registry.set("orbit", ServingStatus.SERVING)
     async with Server([OrbitHealthService(registry)]) as server:
@@ -71,8 +77,7 @@ async def test_tonic_stays_connected_where_its_pings_are_permitted():
         assert [event["event"] for event in events] == ["connected", "health", "health", "disconnected"]
 
 
-async def test_tonic_is_sent_away_where_its_pings_are_too_many():
-    """The same pings end the connection by default; the call after that makes another one."""
+async def test_tonic_is_disconnected_for_too_many_pings_and_reconnects():
     async with Server([OrbitHealthService()]) as server:
         [target] = await server.listen("127.0.0.1:0")
         events = await tonic_with_connections("idle", target, interval=0.1, seconds=2)
@@ -83,8 +88,7 @@ async def test_tonic_is_sent_away_where_its_pings_are_too_many():
 # --- tonic answers -------------------------------------------------------------------------------
 
 
-async def test_an_id_of_a_tonic_node_is_no_identity():
-    """Each GetConnectionInfo gives another id."""
+async def test_tonic_node_returns_a_different_id_on_each_request():
     async with tonic_server() as peer, Channel(peer.target) as channel:
         stub = ConnectionServiceStub(channel)
         infos = [await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=10) for _ in range(2)]
@@ -109,8 +113,7 @@ def asking(number, arguments, method="add"):
     return MessageProto(message_id=number, content=MessageContentProto(invocation_request=request))
 
 
-async def test_the_new_version_answers_invocations_and_drops_the_rest():
-    """A sequence of arguments gets its value, a map serde's complaint, and a question about the node nothing."""
+async def test_current_orbit_rs_peer_answers_invocations_and_ignores_info_requests():
     async with tonic_server() as peer, Channel(peer.target) as channel:
         async with ConnectionServiceStub(channel).open_stream(timeout=30) as stream:
             await stream.send_request()
@@ -130,8 +133,7 @@ async def test_the_new_version_answers_invocations_and_drops_the_rest():
             assert await stream.recv_message() is None
 
 
-async def test_the_old_version_sends_everything_back():
-    """Each message comes back with one attempt more, questions and answers alike."""
+async def test_old_orbit_rs_peer_echoes_each_message_with_one_more_attempt():
     async with tonic_server("old") as peer, Channel(peer.target) as channel:
         async with ConnectionServiceStub(channel).open_stream(timeout=30) as stream:
             response = MessageContentProto(info_response=ConnectionInfoResponseProto())
@@ -143,8 +145,7 @@ async def test_the_old_version_sends_everything_back():
                 assert echo == message
 
 
-async def test_a_tonic_server_pings_us_and_we_answer():
-    """With a ping every twentieth of a second and little patience, the stream is still there after many of them."""
+async def test_stream_survives_frequent_keepalive_pings_from_tonic():
     async with tonic_server(interval=0.05, timeout=5) as peer, Channel(peer.target) as channel:
         async with ConnectionServiceStub(channel).open_stream(timeout=30) as stream:
             for number in itertools.count(1):
@@ -153,3 +154,256 @@ async def test_a_tonic_server_pings_us_and_we_answer():
                 if number == 10:
                     break
                 await anyio.sleep(0.1)
+
+
+class Counter:
+    """Adds up."""
+
+    def __init__(self, reference):
+        self.total = 0
+
+    async def add(self, amount):
+        """Return the total."""
+        self.total += amount
+        return self.total
+
+    async def fail(self, amount):
+        """Refuse."""
+        raise InvocationFailed(f"not {amount}")
+
+
+@asynccontextmanager
+async def our_node(*peers, settings=None):
+    """Give a node that hosts counters, or has them on ``peers``; ``node.target`` is where it is reached."""
+    here = NodeInfo(NodeId("n1"), "127.0.0.1", 1, NodeCapabilities(() if peers else ("Counter",)))
+    infos = [here]
+    for number, peer in enumerate(peers, 1):
+        host, port = peer.target.split(":")
+        infos.append(NodeInfo(NodeId(f"orbit-rs-{number}"), host, int(port), NodeCapabilities(("Counter",))))
+    node = ActorNode(here.id, StaticNodeResolver(infos, local=here.id), settings=settings)
+    if not peers:
+        node.register(Counter)
+    async with node, Server([node.service]) as server:
+        [node.target] = await server.listen("127.0.0.1:0")
+        yield node
+
+
+# --- tonic asks ----------------------------------------------------------------------------------
+
+
+async def test_tonic_client_gets_response_headers_before_it_sends_a_message():
+    async with our_node() as node:
+        events = await tonic("invoke", node.target, patience=HANG)
+        assert events[0]["event"] == "opened"
+
+
+async def test_tonic_invocations_without_a_source_node_are_answered_in_order():
+    async with our_node() as node:
+        events = await tonic("invoke", node.target, arguments="[5]", count=20, patience=HANG)
+        answers = events.named("answer")
+        assert [answer["id"] for answer in answers] == list(range(1, 21))
+        assert [answer["body"] for answer in answers] == [{"value": str(5 * n)} for n in range(1, 21)]
+
+
+async def test_dynamic_arguments_are_unwrapped():
+    """``[{"value": 5, "type_name": "dynamic"}]`` is the argument 5."""
+    async with our_node() as node:
+        arguments = '[{"value": 5, "type_name": "dynamic"}]'
+        events = await tonic("invoke", node.target, arguments=arguments, patience=HANG)
+        assert events.one("answer")["body"] == {"value": "5"}
+
+
+@pytest.mark.parametrize(
+    ("asked", "said"),
+    [
+        ({"type": "Ghost"}, "Ghost"),
+        ({"method": "ghost"}, "ghost"),
+        ({"method": "fail", "arguments": "[7]"}, "not 7"),
+        ({"arguments": "[1, 2, 3]"}, "arguments"),
+        ({"arguments": "no json"}, "JSON"),
+    ],
+)
+async def test_failures_are_invocation_response_errors(asked, said):
+    """An ``ErrorProto`` would be ignored and waited out: whatever is wrong comes as ``invocation_response_error``."""
+    async with our_node() as node:
+        events = await tonic("invoke", node.target, **{"arguments": "[1]", "patience": HANG, **asked})
+        answer = events.one("answer")
+        assert answer["kind"] == "invocation_response_error"
+        assert said in answer["body"]["description"]
+
+
+# --- tonic answers -------------------------------------------------------------------------------
+
+
+def patient():
+    """Wait as long as a busy machine may take."""
+    return LinkSettings(timeout=HANG, connect_timeout=HANG, backoff=BackoffPolicy(initial=0.01, maximum=0.1))
+
+
+async def test_concurrent_invocations_of_a_tonic_actor_get_their_own_results():
+    async with tonic_server() as peer, our_node(peer, settings=patient()) as node:
+        values = {}
+
+        async def add(number):
+            values[number] = await node.ref("Counter", "one").invoke("add", number, 1)
+
+        async with anyio.create_task_group() as tasks:
+            for number in range(20):
+                tasks.start_soon(add, number)
+        assert values == {number: number + 1 for number in range(20)}
+
+
+async def test_keyword_arguments_are_sent_to_a_tonic_node_by_position():
+    async with tonic_server() as peer, our_node(peer, settings=patient()) as node:
+        assert await node.proxy(Counter, "one").add(amount=5) == 5
+        [asked] = [event for event in peer.events.named("message") if event["kind"] == "invocation_request"]
+        assert asked["body"]["arguments"] == "[5]"
+
+
+async def test_error_from_a_tonic_node_raises_invocation_failed():
+    async with tonic_server() as peer, our_node(peer, settings=patient()) as node:
+        with pytest.raises(InvocationFailed, match="Method not found: ghost") as caught:
+            await node.ref("Counter", "one").invoke("ghost")
+        assert caught.value.platform == "rust"
+
+
+async def test_invocation_on_an_old_orbit_rs_node_fails_without_a_timeout():
+    async with tonic_server("old") as peer, our_node(peer, settings=patient()) as node:
+        with pytest.raises(InvocationFailed, match="does not host actors"):
+            await node.ref("Counter", "one").invoke("add", 1)
+
+
+HERE, THERE = NodeId("n1"), NodeId("orbit-rs")
+ACCOUNT, OTHER = (AddressableReference("BankAccount", Int64Key(number)) for number in (42, 43))
+
+
+def info(node, target, *types):
+    """Return what a directory knows of a node."""
+    host, port = target.split(":")
+    return NodeInfo(node, host, int(port), NodeCapabilities(types))
+
+
+# --- transactions: tonic coordinates -------------------------------------------------------------
+
+
+@asynccontextmanager
+async def bank(*others):
+    """Give the target of a node that has bank accounts, and knows the nodes ``others``."""
+    here = info(HERE, "127.0.0.1:1", "BankAccount")
+    node = TransactionNode(HERE, StaticNodeResolver([here, *others]))
+    node.register("BankAccount", BankAccount())
+    async with node, Server([node.service]) as server:
+        [node.target] = await server.listen("127.0.0.1:0")
+        yield node
+
+
+async def test_tonic_prepares_and_commits_with_our_participant():
+    """The vote comes to the coordinator as a message of its own, and so does the acknowledgement."""
+
+    def replies():
+        # Before the first vote the participant asks whether the transaction is the coordinator's own.
+        return [event for event in peer.events.named("transaction") if "QueryStatus(" not in event["message"]]
+
+    async with tonic_server() as peer, bank(info(THERE, peer.target)) as node:
+        assert await tonic("send", node.target) == [{"event": "sent", "success": True, "error": ""}]
+        await until(lambda: len(replies()) == 1)
+        assert await tonic("send", node.target, message="commit") == [{"event": "sent", "success": True, "error": ""}]
+        await until(lambda: len(replies()) == 2)
+        vote, acknowledgement = replies()
+        assert "Vote(" in vote["message"]
+        assert 'participant_key: "42"' in vote["message"]
+        assert "Acknowledge(" in acknowledgement["message"]
+        assert (vote["sender"], vote["target"].split("/")[1]) == ("default:n1", "default:orbit-rs")
+        assert node.state(ACCOUNT) == {"balance": 0}
+
+
+async def test_tonic_broadcasts_to_our_participants():
+    """Each target is counted."""
+    async with tonic_server() as peer, bank(info(THERE, peer.target)) as node:
+        said = (await tonic("broadcast", node.target)).one("broadcast")
+        assert (said["sent"], said["failed"], said["errors"]) == (2, 0, [])
+
+
+async def test_tonic_status_query_finds_only_a_prepared_transaction():
+    async with tonic_server() as peer, bank(info(THERE, peer.target)) as node:
+        assert (await tonic("transactions", node.target)).one("health")["status"] == "SERVING"
+        assert not (await tonic("status", node.target)).one("transaction")["found"]
+        await tonic("send", node.target)
+        known = (await tonic("status", node.target)).one("transaction")
+        assert (known["found"], known["state"]) == (True, "PREPARED")
+
+
+async def test_participant_answers_a_tonic_status_query_with_a_status_response():
+    async with tonic_server() as peer, bank(info(THERE, peer.target)) as node:
+        await tonic("send", node.target)
+        sent = await tonic("send", node.target, message="query")
+        assert sent == [{"event": "sent", "success": True, "error": ""}]
+        await until(lambda: "StatusResponse(" in peer.events.named("transaction")[-1]["message"])
+
+
+async def test_prepare_is_answered_whether_or_not_the_vote_arrives():
+    """A coordinator that nobody can reach still gets its response."""
+    async with bank(info(THERE, "127.0.0.1:9")) as node:
+        assert await tonic("send", node.target) == [{"event": "sent", "success": True, "error": ""}]
+
+
+# --- transactions: tonic takes part --------------------------------------------------------------
+
+
+async def test_tonic_receives_our_transaction_message_and_broadcast():
+    async with tonic_server() as peer:
+        resolver = StaticNodeResolver([info(THERE, peer.target, "BankAccount")])
+        async with GrpcTransactionMessageSender(HERE, resolver) as sender:
+            prepare = Prepare(TransactionId.generate(HERE, now_ms=7), ())
+            assert await sender.send_message(ACCOUNT, prepare) is None
+            result = await sender.broadcast_message([ACCOUNT, OTHER], prepare)
+            assert len(result.succeeded) == 2, result
+        sent = peer.events.one("transaction")
+        assert (sent["sender"], sent["target"]) == ("default:n1", "BankAccount/42")
+        assert "Prepare(" in sent["message"]
+        assert peer.events.one("broadcast")["targets"] == ["BankAccount/42", "BankAccount/43"]
+
+
+# --- Raft ----------------------------------------------------------------------------------------
+
+
+async def test_raft_node_denies_tonic_its_vote_but_accepts_contiguous_entries():
+    """A candidate that persists no log gets no vote."""
+    async with running("a") as cluster:
+        node = await cluster.start("z")
+        vote = (await tonic("vote", node.address, term=3)).one("vote")
+        assert (vote["term"], vote["granted"], vote["voter"]) == (3, False, "default:z")
+        command = json.dumps({"Put": {"key": "k", "value": 5}})
+        done = (await tonic("append", node.address, term=3, command=command, commit=1)).one("append")
+        assert (done["term"], done["success"], done["last"]) == (3, True, 1)
+        assert node.store.values == {"k": 5}
+        gap = (await tonic("append", node.address, term=3, prev_index=50, prev_term=3)).one("append")
+        assert (gap["success"], gap["last"]) == (False, 1)
+
+
+@asynccontextmanager
+async def mixed(names, config=CONFIG):
+    """Give our nodes ``names`` in one cluster with a tonic node, which is started too."""
+    async with tonic_server() as peer, running("") as cluster:
+        for name in names:
+            member = await cluster.start(name, [*names, THERE.key], config=config)
+            member.transport.update_node_address(THERE, peer.target)
+        yield cluster, peer
+
+
+async def test_raft_cluster_of_two_of_our_nodes_and_a_tonic_node_commits():
+    async with mixed("ab") as (cluster, peer):
+        leader = await cluster.leader()
+        await leader.kv.put("x", 1)
+        assert await leader.kv.get("x") == 1
+        await until(lambda: any('{"Put"' in str(e["commands"]) for e in peer.events.named("append")))
+
+
+async def test_tonic_node_without_a_log_does_not_count_towards_the_quorum():
+    async with mixed("a") as (cluster, _):
+        consensus = cluster["a"].consensus
+        stand(consensus)
+        await until(lambda: consensus.logless == {str(THERE)})
+        assert not consensus.is_leader()
+        with pytest.raises(ProposalDropped, match=str(THERE)):
+            await cluster["a"].kv.put("x", 1)

@@ -1,4 +1,4 @@
-"""The double of an Orbit-RS node in our tests, and the peer on tonic: they do the same, and understand each other."""
+"""The test double of an Orbit-RS node behaves like the tonic peer, and interoperates with it."""
 
 import pytest
 
@@ -49,15 +49,13 @@ async def heard(target):
 
 
 @VERSIONS
-async def test_both_answer_alike(version):
-    """The same messages get the same answers."""
+async def test_orbit_rs_double_and_tonic_answer_actor_messages_identically(version):
     async with tonic_server(version) as peer, OrbitRsNode(version) as node:
         assert await heard(peer.target) == await heard(node.target)
 
 
 @VERSIONS
-async def test_both_vote_and_acknowledge_alike(version):
-    """The same calls in the same order get the same answers, name apart."""
+async def test_orbit_rs_double_and_tonic_answer_raft_requests_identically(version):
     calls = [
         VoteRequestProto(term=1, candidate_id="a"),
         VoteRequestProto(term=1, candidate_id="b"),
@@ -83,8 +81,7 @@ async def test_both_vote_and_acknowledge_alike(version):
         assert said[: len(calls)] == said[len(calls) :]
 
 
-async def test_tonic_invokes_the_double():
-    """It opens before it sends, and reads the answers by their ids."""
+async def test_tonic_client_can_invoke_actors_on_the_orbit_rs_double():
     async with OrbitRsNode() as node:
         events = await tonic("invoke", node.target, method="echo", count=20)
         assert events[0]["event"] == "opened"
@@ -93,8 +90,7 @@ async def test_tonic_invokes_the_double():
         assert failed["body"] == {"description": "Method not found: ghost", "platform": "rust"}
 
 
-async def test_the_double_invokes_tonic():
-    """Its client and a real tonic server understand each other."""
+async def test_orbit_rs_double_can_invoke_actors_on_a_tonic_server():
     async with tonic_server() as peer, Channel(peer.target) as channel, OrbitRsClient(channel) as client:
         assert await client.invoke("Counter", "one", "echo", 5) == [{"value": 5, "type_name": "dynamic"}]
         with pytest.raises(OrbitRsRefusal, match="Method not found: ghost"):
