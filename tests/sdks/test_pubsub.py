@@ -95,7 +95,7 @@ def test_published_messages_are_pulled_and_acknowledged(broker):
         assert broker.stream_ended.wait(WAIT)
 
 
-def test_rich_errors_of_publish_and_streaming_pull(broker):
+def test_pubsub_publish_and_streaming_pull_raise_rich_errors(broker):
     with pubsub_v1.PublisherClient(credentials=AnonymousCredentials()) as publisher:
         with pytest.raises(exceptions.NotFound) as caught:
             publisher.publish(MISSING, b"1").result(WAIT)

@@ -36,7 +36,7 @@ def options(serve):
     return {**address, "prefer_grpc": True, "api_key": "test", "check_compatibility": False}
 
 
-def test_blocking_client(options):
+def test_blocking_qdrant_client_upserts_queries_and_gets_errors(options):
     client = QdrantClient(**options)
     assert client.upsert("items", POINTS).status == models.UpdateStatus.COMPLETED
     assert [point.id for point in client.query_points("items", [1.0, 1.0]).points] == [1, 2]
@@ -50,7 +50,7 @@ def test_blocking_client(options):
 
 
 @pytest.mark.anyio
-async def test_async_client(options):
+async def test_async_qdrant_client_upserts_queries_and_sees_rate_limits(options):
     client = AsyncQdrantClient(**options, grpc_compression=grpc.Compression.Gzip)
     assert (await client.upsert("items", POINTS)).status == models.UpdateStatus.COMPLETED
     assert [point.id for point in (await client.query_points("items", [1.0, 1.0])).points] == [1, 2]
