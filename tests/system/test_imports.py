@@ -1,4 +1,4 @@
-"""What is loaded, and what is not: names of modules in a fresh interpreter, for seconds tell more of the machine."""
+"""Lazy imports. The tests check module names, since import time depends on the machine."""
 
 import importlib
 import pkgutil
@@ -84,22 +84,20 @@ def among(modules, names):
     ],
     ids=["packages", "client", "server", "call"],
 )
-def test_a_program_loads_what_it_uses(program, others):
-    """A plain client loads no server, a server no client, and neither what only few have use for."""
+def test_plain_client_or_server_imports_no_optional_modules(program, others):
     loaded = loaded_by(program)
     assert "orbit_net" in loaded
     assert among(loaded, [*FEW, *others]) == []
 
 
 @pytest.mark.slow
-def test_a_node_needs_no_extra():
-    """What the command adds is not loaded with the package that it is made of."""
+def test_importing_a_node_loads_no_optional_dependency():
     loaded = loaded_by("from orbit_net.node import NodeConfig, OrbitNode; import orbit_net._cluster.node.program")
     assert among(loaded, ["typer", "rich", "orbit_net._tools", "prometheus_client", "trio"]) == []
 
 
-def test_what_few_use_is_there():
-    """The names above are modules, so that one which is renamed does not go unnoticed."""
+def test_modules_listed_as_lazily_loaded_exist():
+    """Otherwise a renamed module would pass the check above unnoticed."""
     for name in FEW:
         importlib.import_module(name)
 
@@ -119,8 +117,7 @@ def test_all_public_names_can_be_loaded():
             getattr(package, public)
 
 
-def test_a_name_that_does_not_exist_is_an_error():
-    """As in any other module."""
+def test_unknown_name_in_a_lazy_module_raises_the_usual_error():
     with pytest.raises(ImportError, match="Chanel"):
         from orbit_net.client import Chanel  # noqa: F401
     with pytest.raises(AttributeError, match=r"module 'orbit_net.server' has no attribute 'Sever'"):

@@ -56,5 +56,5 @@ def test_modules_have_no_import_cycle_at_run_time():
         ({"a": {"elsewhere"}}, []),
     ],
 )
-def test_cycles_are_found_whole(graph, expected):
+def test_cycle_finder_returns_all_members_of_each_cycle(graph, expected):
     assert cycles(graph) == expected

@@ -1,9 +1,10 @@
-"""System calls of macOS and Windows, simulated by giving Python the names that it has there."""
+"""Behaviour on macOS and Windows, simulated by adding and hiding the names that differ there."""
 
 import errno
 import fcntl
 import os
 import socket
+import subprocess
 import sys
 from types import SimpleNamespace
 
@@ -59,3 +60,78 @@ async def test_windows_rejects_unix_targets_by_name(tmp_path, monkeypatch):
             await connect(address)
         with pytest.raises(ConfigurationError, match="no Unix sockets on this platform"):
             await listen(address)
+
+
+ELSEWHERE = """
+import os, sys, types
+
+class Hidden:
+    names = {"fcntl", "grp", "pwd", "resource", "syslog", "termios", "tty", "pty"}
+    def find_spec(self, name, path=None, target=None):
+        if name in self.names:
+            raise ModuleNotFoundError(f"No module named {name!r}", name=name)
+
+import multiprocessing, subprocess  # the standard library's own look at the system, before it changes
+for name in Hidden.names:
+    sys.modules.pop(name, None)
+sys.meta_path.insert(0, Hidden())
+
+held = set()
+def locking(descriptor, mode, size):
+    place = os.fstat(descriptor).st_ino
+    if place in held:
+        raise PermissionError(13, "Permission denied")
+    held.add(place)
+sys.modules["msvcrt"] = types.SimpleNamespace(locking=locking, LK_NBLCK=2)
+for name in ("pread", "pwrite", "fdatasync"):
+    delattr(os, name)
+"""
+
+MODULES = """
+import importlib, pkgutil
+import orbit_net
+OPTIONAL = {"betterproto2_compiler", "grpc_tools", "google"}
+OPTIONAL |= {"opentelemetry", "pg8000", "prometheus_client", "rich", "typer"}
+for module in pkgutil.walk_packages(orbit_net.__path__, "orbit_net."):
+    if module.name.endswith("__main__"):
+        continue
+    try:
+        importlib.import_module(module.name)
+    except ModuleNotFoundError as error:
+        if error.name.partition(".")[0] not in OPTIONAL:
+            raise
+print("all there")
+"""
+
+DISK = """
+import tempfile
+from pathlib import Path
+from orbit_net._cluster.wal import LocalFiles
+
+files = LocalFiles()
+with tempfile.TemporaryDirectory() as folder:
+    path = Path(folder) / "log"
+    log = files.open(path, create=True)
+    log.write(0, b"line\\n" * 3)
+    log.write(5, b"LINE")
+    log.sync()
+    files.sync_directory(path.parent)
+    assert log.read(4, 6) == b"\\nLINE\\n", log.read(4, 6)
+    assert (log.size(), log.read(15, 1)) == (15, b"")
+    log.close()
+    files.lock(path)
+    try:
+        files.lock(path)
+    except BlockingIOError:
+        print("one at a time")
+"""
+
+
+@pytest.mark.once
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "said"), [(MODULES, "all there\n"), (DISK, "one at a time\n")], ids=["all", "disk"]
+)
+def test_package_imports_and_stores_files_without_unix_only_apis(program, said):
+    done = subprocess.run([sys.executable, "-c", ELSEWHERE + program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (0, said), done.stderr

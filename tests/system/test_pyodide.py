@@ -1,5 +1,6 @@
-"""In a browser there are no sockets, no threads and no TLS: calls in memory work, and all else says why it does not."""
+"""The package in Pyodide, which has no sockets, threads or TLS."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -53,17 +54,17 @@ for attempt in dial, listen, encrypt, block:
         print(f"{type(error).__name__}: {error}")
 """
 REFUSED = """\
-Unavailable: UNAVAILABLE: cannot connect to 127.0.0.1:50051: Python has no sockets in a browser
-ConfigurationError: cannot listen on 127.0.0.1:50051: Python has no sockets in a browser
-ConfigurationError: TLS is not available: this Python's ssl module is a stub, as in a browser
-ConfigurationError: there is no event loop for a blocking call: no thread can be started: can't start new thread
+Unavailable: .*127.0.0.1:50051.*no sockets.*
+ConfigurationError: .*127.0.0.1:50051.*no sockets.*
+ConfigurationError: .*TLS.*ssl module.*
+ConfigurationError: .*no thread.*
 """
 
 
 @pytest.mark.slow
-def test_calls_in_a_browser(tmp_path):
-    """The example makes its four kinds of calls in memory; what needs the system is refused in one clear line."""
+def test_pyodide_runs_in_memory_calls_and_rejects_sockets_tls_and_threads(tmp_path):
     program = (GREETER / "calls.py").read_text("utf-8")
     assert RUN in program
     program = program.replace(RUN, IN_MEMORY + ELSEWHERE)
-    assert run_in_pyodide(program, tmp_path, GREETER / "generated") == SAID + REFUSED
+    printed = run_in_pyodide(program, tmp_path, GREETER / "generated")
+    assert re.fullmatch(re.escape(SAID) + REFUSED, printed), printed

@@ -72,7 +72,7 @@ def test_counter_loses_no_increment():
     assert list(tallies.families()) == [(counter, [(("label",), 5_000 * THREADS)])]
 
 
-def test_first_use_of_a_message_class_from_all_threads():
+def test_concurrent_first_use_of_a_message_class_is_thread_safe():
     @dataclass(eq=False, repr=False)
     class Fresh(Message):
         number: int = betterproto2.field(1, betterproto2.TYPE_INT32)

@@ -1,4 +1,4 @@
-"""What is left when nothing is left: no window, no reader, no descriptor, no stream; beside the floods by advisory."""
+"""Exhaustion of a server's flow control windows, streams, connections and file descriptors."""
 
 from pathlib import Path
 from struct import pack
@@ -104,7 +104,7 @@ async def test_a_flood_ends_its_own_connection(victim, name):
     assert goaway(frames)[0] == code, goaway(frames)
 
 
-async def test_ping_strikes(victim):
+async def test_excess_pings_get_goaway_with_too_many_pings(victim):
     """The debug data of gRFC A8."""
     async with victim.watched():
         frames = await victim.attack(frame(6, 0, 0, b"12345678") * 10)
@@ -120,7 +120,7 @@ def ask_for_big(count):
     return b"".join(headers(2 * n + 1) + frame(0, 1, 2 * n + 1, request) for n in range(count))
 
 
-async def test_windows_of_zero(victim):
+async def test_streams_stalled_by_a_zero_window_are_reset(victim):
     """A hundred replies of 1 MiB that may not be sent (CVE-2019-9517): their streams are reset, and counted."""
     async with victim.watched():
         peer = await victim.connect()
@@ -131,9 +131,7 @@ async def test_windows_of_zero(victim):
                 assert (await peer.read(RstStreamFrame)).error_code == CALM
 
 
-async def test_a_client_that_stalls_again_and_again(victim):
-    """More stalled streams than resets are borne end the connection."""
-
+async def test_client_that_keeps_stalling_streams_gets_goaway(victim):
     def data(peer):
         yield frame(4, 0, 0, pack(">HI", 4, 0)) + frame(4, 1, 0)
         yield b"".join(headers(2 * n + 1) + frame(0, 1, 2 * n + 1, message(b"x")) for n in range(100))
@@ -145,7 +143,7 @@ async def test_a_client_that_stalls_again_and_again(victim):
     assert goaway(frames)[0] == CALM
 
 
-async def test_a_client_that_reads_nothing(victim):
+async def test_client_that_never_reads_its_socket_is_disconnected(victim):
     """Windows as wide as can be, and a socket that is never read (CVE-2019-9511): the connection ends."""
     async with victim.watched():
         peer = await victim.connect()
@@ -159,7 +157,7 @@ async def test_a_client_that_reads_nothing(victim):
 # --- many connections ------------------------------------------------------------------------------
 
 
-async def test_many_connections_of_one_address(victim):
+async def test_connections_beyond_256_from_one_address_are_closed(victim):
     """256 are taken, the rest is closed at once, and other addresses are served (CVE-2023-4785)."""
     peers, refused = [], 0
     async with victim.watched():
@@ -177,7 +175,7 @@ async def test_many_connections_of_one_address(victim):
     assert refused == 300 - 256
 
 
-async def test_connections_that_come_and_go(victim):
+async def test_thousand_short_connections_cost_bounded_cpu(victim):
     """A thousand, one after the other. The server cannot tell them from honest ones, which cost up to 1 ms each."""
     async with victim.watched(most_cpu=2.0):
         for _ in range(1_000):
@@ -185,8 +183,7 @@ async def test_connections_that_come_and_go(victim):
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
-async def test_no_file_descriptor_is_left(backend):
-    """With a limit of 64 descriptors: accepting pauses, the client that is there is served, and it goes on."""
+async def test_server_keeps_serving_when_file_descriptors_run_out(backend):
     starved = Victim(backend, "64")
     try:
         peers = []

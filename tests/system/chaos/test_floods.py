@@ -189,7 +189,7 @@ def opened(path="/v.V/Chat", *, end=False, streams=100_000):
 # --- streams that are opened for nothing -----------------------------------------------------------
 
 
-async def test_rapid_reset(victim):
+async def test_rapid_reset_flood_gets_goaway(victim):
     """CVE-2023-44487: streams opened and reset at once."""
     async with under_attack(victim), attacker(victim) as peer:
         frames = (frame for id_, headers in opened() for frame in (headers, RstStreamFrame(id_, error_code=8)))
@@ -197,7 +197,7 @@ async def test_rapid_reset(victim):
 
 
 @pytest.mark.parametrize("how", ["window of zero", "window overflow", "data after the end"])
-async def test_resets_that_the_server_is_made_to_send(victim, how):
+async def test_flood_of_provoked_server_resets_gets_goaway(victim, how):
     """CVE-2025-8671 (MadeYouReset): streams that are broken on purpose, so that the server resets them."""
 
     def frames():
@@ -218,7 +218,7 @@ async def test_resets_that_the_server_is_made_to_send(victim, how):
 
 
 @pytest.mark.parametrize("size", [0, 1, 16_000])
-async def test_continuations_without_end(victim, size):
+async def test_continuation_flood_gets_goaway(victim, size):
     """CVE-2024-27316: a header block that never ends, of empty, tiny and full frames."""
 
     def frames():
@@ -230,13 +230,12 @@ async def test_continuations_without_end(victim, size):
         assert goaway(await flood(peer, chunks_of(frames(), 50))) in (CALM, ErrorCodes.PROTOCOL_ERROR)
 
 
-async def test_a_header_block_that_is_never_finished(victim):
-    """A header block has its time, however slowly its frames come."""
+async def test_unfinished_header_block_closes_the_connection(victim):
     async with under_attack(victim), attacker(victim) as peer:
         await flood(peer, [HeadersFrame(1, b"\x82").serialize()])
 
 
-async def test_an_hpack_bomb(victim):
+async def test_hpack_bomb_gets_goaway(victim):
     """CVE-2016-6581: a block of references to one large table entry; small on the wire, huge when it is decoded."""
     entry = hpack.Encoder().encode([("x-bomb", "x" * 3_900)])
 
@@ -253,7 +252,7 @@ async def test_an_hpack_bomb(victim):
 INJECTED = [("a\r\nb", "c"), ("a", "b\r\nc: d"), ("a", "b\0c"), ("UPPER", "x"), ("a b", "c")]
 
 
-async def test_injected_headers(victim):
+async def test_header_with_illegal_characters_resets_its_stream(victim):
     """CVE-2025-57804: names and values that would break lines end their stream, and reach no handler."""
     encoder = hpack.Encoder()
     frames = []
@@ -284,7 +283,7 @@ CONTROL = {
 
 
 @pytest.mark.parametrize("kind", CONTROL)
-async def test_control_frames(victim, kind):
+async def test_control_frame_flood_gets_goaway(victim, kind):
     """CVE-2019-9512, -9513, -9515 and RFC 9113 §6.9: frames of one kind without end."""
     frame = CONTROL[kind]
     chunk = (frame if isinstance(frame, bytes) else frame.serialize()) * 500
@@ -293,8 +292,7 @@ async def test_control_frames(victim, kind):
 
 
 @pytest.mark.parametrize("kind", ["ping", "settings"])
-async def test_control_frames_of_one_who_does_not_read(victim, kind):
-    """The answers to a flood are not kept for a peer that reads none of them."""
+async def test_control_frame_flood_from_a_peer_that_never_reads_is_disconnected(victim, kind):
     chunk = CONTROL[kind].serialize() * 500
     async with under_attack(victim), attacker(victim) as peer:
         with pytest.raises((anyio.BrokenResourceError, anyio.ClosedResourceError)), anyio.fail_after(HANG):
@@ -302,7 +300,7 @@ async def test_control_frames_of_one_who_does_not_read(victim, kind):
                 await peer.stream.send(chunk)
 
 
-async def test_empty_data(victim):
+async def test_empty_data_frame_flood_gets_goaway(victim):
     """CVE-2019-9518: DATA frames without data."""
 
     def frames():
@@ -314,7 +312,7 @@ async def test_empty_data(victim):
         assert goaway(await flood(peer, chunks_of(frames()))) == CALM
 
 
-async def test_a_window_that_overflows(victim):
+async def test_connection_window_overflow_gets_goaway_with_flow_control_error(victim):
     """RFC 9113 §6.9.1: a connection window above 2^31-1 ends the connection with FLOW_CONTROL_ERROR."""
     async with under_attack(victim), attacker(victim) as peer:
         update = WindowUpdateFrame(0, window_increment=2**31 - 1).serialize()
@@ -325,7 +323,7 @@ async def test_a_window_that_overflows(victim):
 
 
 @pytest.mark.parametrize("window", [0, 1])
-async def test_replies_that_nobody_reads(victim, window):
+async def test_large_responses_that_the_client_never_reads_are_reset(victim, window):
     """CVE-2019-9511, -9517: 100 calls for 1 MiB each with a window of nothing; after a time without progress, reset."""
     async with under_attack(victim), attacker(victim) as peer:
         await peer.send(SettingsFrame(0, {SettingsFrame.INITIAL_WINDOW_SIZE: window}))
@@ -371,7 +369,7 @@ def data_frames(payload, *, flag=0):
     return [DataFrame(1, piece, flags=["END_STREAM"] if n == last else []) for n, piece in enumerate(pieces)]
 
 
-async def test_a_compressed_bomb(victim):
+async def test_gzip_bomb_gets_resource_exhausted(victim):
     """CVE-2024-37168: 200 kB that would be 200 MiB are refused while they are inflated."""
     squeeze = zlib.compressobj(9, zlib.DEFLATED, 31)
     bomb = b"".join(squeeze.compress(bytes(2**20)) for _ in range(200)) + squeeze.flush()
@@ -379,15 +377,14 @@ async def test_a_compressed_bomb(victim):
         assert await _answer_to(peer, "/v.V/Echo", *data_frames(bomb, flag=1)) is Status.RESOURCE_EXHAUSTED
 
 
-async def test_an_oversized_message(victim):
-    """A message that says it is too large is refused at its first five bytes."""
+async def test_oversized_message_is_rejected_at_its_length_prefix(victim):
     async with under_attack(victim), attacker(victim) as peer:
         frame = DataFrame(1, b"\0" + (2**32 - 1).to_bytes(4, "big"))
         assert await _answer_to(peer, "/v.V/Echo", frame) is Status.RESOURCE_EXHAUSTED
 
 
 @pytest.mark.parametrize("kind", ["empty messages", "deep", "broken"])
-async def test_hostile_protobuf(victim, kind):
+async def test_protobuf_that_is_expensive_to_parse_is_rejected_cheaply(victim, kind):
     """CVE-2025-4565: messages that cost more to parse than to send are rejected at a linear cost."""
     data = {
         # routed_unicast_target.target, 100,001 times
@@ -428,8 +425,7 @@ SLOW = {
 
 
 @pytest.mark.parametrize("kind", SLOW)
-async def test_slow_handshakes(victim, kind):
-    """A connection that does not get on is closed after its time."""
+async def test_stalled_handshake_is_closed_after_its_timeout(victim, kind):
     async with under_attack(victim):
         with anyio.fail_after(HANG):
             async with anyio.create_task_group() as tasks:
@@ -447,7 +443,7 @@ async def _wait_for_the_end(victim, sent):
             return
 
 
-async def test_many_connections(victim):
+async def test_connections_over_the_per_address_limit_are_closed(victim):
     """CVE-2023-4785: more connections than one address may have are closed at once, those of others are not."""
     open_ = []
     async with under_attack(victim):

@@ -1,4 +1,4 @@
-"""Servers go one after the other, each followed by its successor, and not one call of many callers is lost."""
+"""A rolling restart of servers under load."""
 
 from __future__ import annotations
 
@@ -59,8 +59,7 @@ async def listen_again(server, address):
             await anyio.lowlevel.checkpoint()
 
 
-async def test_no_call_is_lost():
-    """64 callers with default settings, three servers, each restarted once under load: every call has its answer."""
+async def test_rolling_restart_under_load_loses_no_call():
     numbers = count()
     total = running = 0
     over = False

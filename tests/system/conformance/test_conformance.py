@@ -1,4 +1,4 @@
-"""The conformance testee's dialogue, where the runner comes from, and the list of known failures."""
+"""The protobuf conformance testee, the lookup of its runner, and the list of known failures."""
 
 from __future__ import annotations
 
@@ -40,29 +40,27 @@ def _ask(*, binary=None, json=None, kind="node", output=_Format.PROTOBUF, catego
     return testee.answer(conformance, {"type.googleapis.com/node": NodeIdProto}, b"")
 
 
-def test_valid_input_comes_back_in_the_requested_format() -> None:
+def test_conformance_testee_returns_valid_input_in_the_requested_format() -> None:
     data, text = bytes(NodeIdProto(key="one")), '{"key": "one"}'
     assert _ask(binary=data) == _ask(json=text) == {"protobuf_payload": data}
     assert _ask(binary=data, output=_Format.JSON) == {"json_payload": text}
 
 
-def test_invalid_input_is_a_parse_error() -> None:
+def test_conformance_testee_reports_invalid_input_as_a_parse_error() -> None:
     assert "the length is 5 bytes" in _ask(binary=b"\x0a\x05one")["parse_error"]
     assert "unknown field" in _ask(json='{"other": 1}')["parse_error"]
     assert _ask(json='{"other": 1}', category=3) == {"protobuf_payload": b""}
 
 
-def test_text_format_is_skipped() -> None:
+def test_conformance_testee_skips_the_text_format() -> None:
     assert list(_ask()) == list(_ask(binary=b"", output=_Format.TEXT_FORMAT)) == ["skipped"]
 
 
-def test_no_failure_is_known_beforehand() -> None:
-    """The runner's own question for a list of failures has an empty answer."""
+def test_conformance_testee_declares_an_empty_failure_set() -> None:
     assert _ask(kind="conformance.FailureSet") == {"protobuf_payload": b""}
 
 
-def test_dialogue(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each answer stands behind its length; the end of the input ends the program."""
+def test_conformance_testee_writes_length_prefixed_responses_until_eof(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(testee, "answer", lambda conformance, types, data: NodeIdProto(key=data.decode()))
     answers = io.BytesIO()
     testee.serve(None, {}, io.BytesIO(LENGTH.pack(3) + b"one" + LENGTH.pack(3) + b"two"), answers)
@@ -70,8 +68,7 @@ def test_dialogue(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_runner_of_the_environment_comes_first(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """PROTOBUF_CONFORMANCE_RUNNER names a program, with its protos beside its folder."""
+def test_environment_variable_selects_the_conformance_runner(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     program = tmp_path / "bin" / "runner"
     program.parent.mkdir()
     program.write_text("#!/bin/sh\nexit 0\n")
@@ -81,8 +78,9 @@ def test_runner_of_the_environment_comes_first(monkeypatch: pytest.MonkeyPatch, 
     assert found == runner.Runner((str(program),), tmp_path / "include")
 
 
-def test_a_machine_without_npm(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
-    """Where the runner cannot be had, one line says what would help; only CI may demand it."""
+def test_conformance_run_without_npm_fails_only_in_ci(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture
+) -> None:
     monkeypatch.delenv("PROTOBUF_CONFORMANCE_RUNNER", raising=False)
     monkeypatch.delenv("CI", raising=False)
     monkeypatch.setattr(runner.shutil, "which", lambda name: None)
@@ -95,8 +93,7 @@ def test_a_machine_without_npm(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, 
     assert command.main([]) == 1
 
 
-def test_no_failures_are_known(tmp_path: Path) -> None:
-    """The list says what it is for, and the runner gets the bare names, of which there are none."""
+def test_list_of_known_conformance_failures_is_empty(tmp_path: Path) -> None:
     text = command._FAILURES.read_text()
     assert text.startswith("#")
     assert command._known_failures(tmp_path).read_text().split() == []

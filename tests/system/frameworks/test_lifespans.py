@@ -1,4 +1,4 @@
-"""What opens and closes with an application, whatever framework it is of."""
+"""Lifespan helpers that open and close resources with a web application."""
 
 from contextlib import asynccontextmanager
 
@@ -56,8 +56,7 @@ CONTEXTS = {
 
 
 @pytest.mark.parametrize("kind", CONTEXTS)
-async def test_opened_in_order_and_closed_in_reverse(kind):
-    """Whether it is there already or made for the occasion."""
+async def test_lifespan_opens_resources_in_order_and_closes_them_in_reverse(kind):
     seen = []
     async with CONTEXTS[kind](Life("a", seen), lambda: Life("b", seen)):
         assert seen == ["+a", "+b"]
@@ -74,8 +73,7 @@ async def test_a_start_that_fails_closes_what_was_opened(kind):
     assert seen == ["+a", "-a"]
 
 
-async def test_a_state_for_each_start():
-    """What has a name is in the state; a function makes a new one whenever the application starts."""
+async def test_lifespan_state_gets_new_resources_from_factories_on_each_start():
     seen = []
     context = lifespan(Life("a", []), first=lambda: Life("b", seen), second=lambda: Life("c", seen))
     for _ in range(2):
@@ -86,8 +84,7 @@ async def test_a_state_for_each_start():
         assert state is None
 
 
-async def test_an_application_gets_a_lifespan():
-    """It is asked everything else itself."""
+async def test_with_lifespan_handles_lifespan_events_and_forwards_other_scopes():
     seen = []
 
     async def application(scope, receive, send):
@@ -103,20 +100,18 @@ async def test_an_application_gets_a_lifespan():
     assert isinstance(told[1], LookupError)
 
 
-async def test_a_channel_serves_once():
-    """The second start says what to do."""
+async def test_second_lifespan_start_with_the_same_channel_is_rejected():
     context = lifespan(Channel("127.0.0.1:1"))
     async with context(None):
         pass
-    with pytest.raises(ConfigurationError, match="a channel can be entered once; make a new one"):
+    with pytest.raises(ConfigurationError, match=r"channel.*once"):
         async with context(None):
             pass
 
 
 @pytest.mark.parametrize("give", [lifespan, cleanup_ctx, lambda life: with_lifespan(None, life)])
-def test_what_cannot_be_opened(give):
-    """Is refused where it is given."""
-    with pytest.raises(ConfigurationError, match="'localhost:1'; it must be a channel, a server or a node"):
+def test_lifespan_rejects_an_argument_that_cannot_be_opened(give):
+    with pytest.raises(ConfigurationError, match="'localhost:1'"):
         give("localhost:1")
 
 

@@ -1,4 +1,4 @@
-"""Nodes of actors as they are, with their links, leases and directory, in the world of the simulation."""
+"""Deterministic simulation of actor nodes with their links, leases and directory."""
 
 import re
 from functools import partial
@@ -27,7 +27,7 @@ QUICK = [
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("static", [False, True], ids=["etcd", "static"])
-def test_what_is_promised_holds_in_bad_conditions(seed, static):
+def test_actor_invariants_hold_under_simulated_faults(seed, static):
     """One activation at a time, nothing acknowledged is lost, nothing runs twice; and all is well again afterwards."""
     cluster = simulate(seed, 10, static=static)
     assert cluster.clients.answered > 50
@@ -35,8 +35,7 @@ def test_what_is_promised_holds_in_bad_conditions(seed, static):
 
 
 @pytest.mark.slow
-def test_a_cluster_of_actors_repeats_to_the_turn():
-    """The same seed has the same leases, faults and answers, in another process too."""
+def test_actor_simulation_is_deterministic_across_processes():
     assert_repeated(
         "from support.simulation.actors.run import simulate\n"
         "cluster = simulate(9, 8)\n"
@@ -45,8 +44,8 @@ def test_a_cluster_of_actors_repeats_to_the_turn():
 
 
 @pytest.mark.slow
-def test_its_own_seed_is_all_the_chance_there_is(monkeypatch):
-    """That of the suite changes nothing: ``make sim-actors``, which repeats a failure, knows none."""
+def test_actor_simulation_does_not_depend_on_the_suites_seed(monkeypatch):
+    """``make sim-actors`` replays a failure without that seed."""
     first = simulate(9, 8).world
     fix_chance(monkeypatch, "another test")
     second = simulate(9, 8).world
@@ -54,8 +53,7 @@ def test_its_own_seed_is_all_the_chance_there_is(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
-    """And with what happened before."""
+def test_actor_simulation_failure_prints_its_history_and_replay_command(monkeypatch):
     BUGS["an actor is run by what is remembered"].plant(monkeypatch)
     said = []
     assert not run(1, 3, said.append)
@@ -66,8 +64,7 @@ def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
-def test_a_bug_is_seen_at_its_seed(monkeypatch, name):
-    """Within seconds of the simulation's time."""
+def test_actor_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch, name):
     BUGS[name].plant(monkeypatch)
     with pytest.raises(Broken):
         simulate(BUGS[name].seed, 20, static=BUGS[name].variant == STATIC)
@@ -76,8 +73,7 @@ def test_a_bug_is_seen_at_its_seed(monkeypatch, name):
 @pytest.mark.stress
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", BUGS)
-def test_every_planted_bug_is_seen(monkeypatch, name):
-    """At the seed that the page names, or at one of the next."""
+def test_actor_simulation_finds_every_injected_bug(monkeypatch, name):
     BUGS[name].plant(monkeypatch)
     assert_seen(partial(simulate, static=BUGS[name].variant == STATIC), BUGS[name])
 
@@ -90,7 +86,7 @@ def test_durable_actors_apply_each_acknowledged_operation_once():
 
 
 @pytest.mark.slow
-def test_unfenced_save_is_found(monkeypatch):
+def test_actor_simulation_finds_an_injected_unfenced_save(monkeypatch):
     DURABLE_BUGS[UNFENCED].plant(monkeypatch)
     with pytest.raises(Broken):
         simulate(DURABLE_BUGS[UNFENCED].seed, durable=True)

@@ -1,4 +1,4 @@
-"""The disk of the simulation: what was synced stays, what was not may be gone, in part or whole."""
+"""The simulated disk: synced data survives power loss, and other data may not."""
 
 from collections import Counter
 from pathlib import Path
@@ -98,13 +98,11 @@ def behaviour(files, root):
     return seen
 
 
-def test_it_behaves_as_a_local_disk(machine, tmp_path):
-    """The same calls have the same results and errors."""
+def test_simulated_disk_gives_the_results_and_errors_of_a_real_one(machine, tmp_path):
     assert behaviour(machine.disk, ROOT) == behaviour(LocalFiles(), tmp_path)
 
 
-def test_what_was_synced_survives_and_the_rest_may_not():
-    """After a loss of power the rest is there, gone, torn, or has holes; a name that was not synced may be gone."""
+def test_simulated_power_loss_keeps_synced_data_and_may_damage_the_rest():
     ends = Counter()
     for machine in machines(60):
         file = machine.disk.open(ROOT / "log", create=True)
@@ -130,8 +128,7 @@ def test_a_killed_process_loses_nothing_that_it_wrote(machine):
     assert machine.read("log") == b"a" * 1000
 
 
-def test_a_crash_comes_between_the_steps_of_a_thread():
-    """What a thread does takes time, and of ten synced writes a first part is there when the power goes."""
+def test_simulated_crash_keeps_a_prefix_of_a_threads_synced_writes():
     found = set()
     for machine in machines(30):
         machine.disk.pace = Pace(sync=0.1, spread=0.0)
@@ -156,8 +153,7 @@ def test_a_crash_comes_between_the_steps_of_a_thread():
     assert len(found) > 5
 
 
-def test_names_survive_in_order():
-    """A loss of power finds a first part of what was renamed and removed since the last sync, never a later one."""
+def test_simulated_power_loss_keeps_a_prefix_of_unsynced_deletions():
     found = set()
     for machine in machines(30):
         for name in "abc":
@@ -170,8 +166,7 @@ def test_names_survive_in_order():
     assert found == {"abc", "bc", "c", ""}
 
 
-def test_a_replaced_file_comes_back_whole():
-    """Where the new name was not durable, the old file has it again, with all that was synced in it."""
+def test_simulated_power_loss_after_a_rename_leaves_the_old_or_the_new_file():
     found = set()
     for machine in machines(30):
         for content in (b"old", b"new"):
@@ -186,8 +181,7 @@ def test_a_replaced_file_comes_back_whole():
     assert found == {b"old", b"new"}
 
 
-def test_errors_leave_what_nobody_knows(machine):
-    """A sync that fails has not written, although what was written can be read: until the power goes."""
+def test_data_of_a_failed_simulated_sync_is_readable_until_power_loss(machine):
     file = machine.disk.open(ROOT / "log", create=True)
     machine.disk.sync_directory(ROOT)
     file.write(0, b"a")
@@ -203,8 +197,7 @@ def test_errors_leave_what_nobody_knows(machine):
     assert machine.read("log") == b""
 
 
-def test_bits_flip_for_good(machine):
-    """A flipped bit is read by this process and by the next."""
+def test_simulated_bit_flip_persists_across_restarts(machine):
     file = machine.disk.open(ROOT / "log", create=True)
     file.write(0, b"aaaa")
     file.sync()

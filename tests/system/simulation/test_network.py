@@ -39,8 +39,7 @@ def packets(world, count=200):
     return arrived
 
 
-def test_packets_are_lost_repeated_and_late(world):
-    """Everything that UDP may do happens."""
+def test_simulated_network_drops_duplicates_and_reorders_packets(world):
     world.network.conditions = Conditions(loss=0.2, repeat=0.2, spread=0.02)
     arrived = packets(world)
     world.run(5)
@@ -49,8 +48,7 @@ def test_packets_are_lost_repeated_and_late(world):
     assert arrived != sorted(arrived)
 
 
-def test_links_are_cut_one_way(world):
-    """Nothing passes from a to b while b is deaf, what was under way included; healed, everything does."""
+def test_simulated_one_way_partition_drops_packets_until_healed(world):
     arrived = packets(world)
     world.after(0.05, world.network.deafen, "b")
     world.after(0.1, world.network.heal)
@@ -95,8 +93,7 @@ def test_streams_are_whole_and_in_order_on_a_bad_network(world):
     ("end", "seconds", "error"),
     [("kill", 0.1, anyio.EndOfStream), ("crash", 30, None)],
 )
-def test_a_peer_that_ends_is_noticed_if_its_machine_is_there_to_tell(world, end, seconds, error):
-    """A killed process has its sockets closed; of a machine without power nobody hears anything."""
+def test_simulated_kill_closes_streams_but_power_loss_is_silent(world, end, seconds, error):
     found = []
 
     async def connect():
@@ -150,8 +147,7 @@ def test_a_restarted_machine_resets_old_streams(world):
     assert found[1:] == ["refused"]
 
 
-def test_grpc_runs_over_it(world):
-    """A channel and a server of ours, unchanged, through a restart of the server's machine."""
+def test_grpc_calls_recover_from_a_server_crash_on_the_simulated_network(world):
     a, b = world.hosts.values()
     answers = []
 

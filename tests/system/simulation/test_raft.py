@@ -1,12 +1,19 @@
-"""Clusters of Raft with their driver, storage and disk, in bad conditions: everything that must hold does."""
+"""Deterministic simulation of Raft: invariants under faults, injected bugs, and slow disks and links."""
 
+import gc
 import os
 
 import pytest
 
+from orbit_net.errors import OrbitError
+from orbit_net.raft import RaftConfig
 from support.simulation.broken import Broken
+from support.simulation.disk import Pace
+from support.simulation.network import Conditions
+from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
+from support.simulation.raft.variant import Variant
 from support.simulation.runs import assert_repeated
 
 pytestmark = pytest.mark.once
@@ -16,16 +23,14 @@ SEEDS = int(os.environ.get("ORBIT_NET_RAFT_SEEDS", "4"))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS))
-def test_everything_holds(seed):
-    """Leaders, commits and answers come, and nothing that was promised breaks."""
+def test_raft_invariants_hold_under_simulated_faults(seed):
     cluster = simulate(seed)
     assert cluster.ledger.highest > 20
     assert cluster.clients.answered > 20
 
 
 @pytest.mark.slow
-def test_a_seed_repeats_to_the_turn():
-    """The same seed has the same elections, crashes and answers, in another process too: failures can be repeated."""
+def test_raft_simulation_is_deterministic_across_processes():
     assert_repeated(
         "from support.simulation.raft.run import simulate\n"
         "story = simulate(2, 2_000).world.story(10_000)\n"
@@ -34,9 +39,7 @@ def test_a_seed_repeats_to_the_turn():
     )
 
 
-def test_what_breaks_is_told_with_its_story_and_the_command_that_repeats_it(monkeypatch):
-    """The command line fails, and names the seed."""
-
+def test_raft_simulation_failure_prints_its_history_and_replay_command(monkeypatch):
     def broken(self, turns):
         self.world.say("a leader is cut off")
         raise Broken("election safety")
@@ -46,3 +49,81 @@ def test_what_breaks_is_told_with_its_story_and_the_command_that_repeats_it(monk
     assert not run(5, 300, said.append)
     assert "a leader is cut off\nseed 5: Broken: election safety\n" in said[0]
     assert said[0].endswith("make sim-raft SEED=5 STEPS=300")
+
+
+PATIENCE = 25
+"""Seeds that may be needed on top: a change of the code makes other runs of them."""
+
+
+def catch(monkeypatch, name):
+    """Plant a bug, and let the simulation find it."""
+    bug = BUGS[name]
+    bug.plant(monkeypatch)
+    with pytest.raises((AssertionError, OrbitError, LookupError)):
+        for seed in range(bug.seed, bug.seed + PATIENCE):
+            simulate(seed, variant=bug.variant)
+    gc.collect()
+
+
+def test_every_raft_mutation_still_applies_to_the_source():
+    for bug in BUGS.values():
+        with pytest.MonkeyPatch.context() as patch:
+            bug.plant(patch)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "a vote is sent before it is persisted",
+        "an acknowledgement is sent before its sync",
+        "half of the members commit",
+        "a snapshot is labelled one entry too old",
+        "a change before the last one is committed",
+    ],
+)
+def test_raft_simulation_finds_a_sample_of_injected_bugs(monkeypatch, name):
+    catch(monkeypatch, name)
+
+
+@pytest.mark.stress
+@pytest.mark.parametrize("name", BUGS)
+def test_raft_simulation_finds_every_injected_bug(monkeypatch, name):
+    catch(monkeypatch, name)
+
+
+NEVER = 1e9
+
+
+def longest_gap(seed, *, network=None, sync=0.001):
+    """Return the longest time without a commit in 20 seconds, in the middle of which the leader's power fails."""
+    calm = Variant(network=network or Conditions(), trouble=NEVER, config=RaftConfig(), spares=0)
+    with Cluster(seed, calm) as cluster:
+        for member in cluster.members.values():
+            member.host.disk.pace = Pace(sync=sync)
+        gap = last = highest = 0
+        world = cluster.world
+        while world.now < 20:
+            world.run(world.now + 0.05)
+            leader = cluster.leader()
+            if leader is not None:
+                cluster.clients.ask(leader, "write")
+            if cluster.ledger.highest > highest:
+                highest, last = cluster.ledger.highest, world.now
+            gap = max(gap, world.now - last)
+            if 10 <= world.now < 10.05 and leader is not None:
+                cluster.faults.crash(leader.host)
+        return gap
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_raft_commits_stall_at_most_3_seconds_on_slow_disks(seed):
+    """A sync takes 80 ms: half of the shortest election timeout."""
+    assert longest_gap(seed, sync=0.08) <= 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_raft_commits_stall_at_most_3_seconds_on_slow_lossy_links(seed):
+    """A packet takes 100 ± 75 ms, and one in twenty is lost: longer than any election timeout, there and back."""
+    assert longest_gap(seed, network=Conditions(loss=0.05, delay=0.025, spread=0.15)) <= 3

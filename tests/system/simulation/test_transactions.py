@@ -1,4 +1,4 @@
-"""Coordinators, participants, journals and logs as they are, in the world of the simulation."""
+"""Deterministic simulation of two-phase commit."""
 
 import re
 
@@ -31,7 +31,7 @@ NEVER = 1e9
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_what_is_promised_holds_in_bad_conditions(seed):
+def test_transaction_invariants_hold_under_simulated_faults(seed):
     """Money is conserved, all agree, reads are of one moment; and when the faults are over nothing is left."""
     bank = simulate(seed, 60)
     assert len(bank.ledger.decisions) > 5
@@ -39,8 +39,7 @@ def test_what_is_promised_holds_in_bad_conditions(seed):
 
 
 @pytest.mark.slow
-def test_a_seed_repeats_in_another_process():
-    """To the turn: failures can be repeated."""
+def test_transaction_simulation_is_deterministic_across_processes():
     assert_repeated(
         "from support.simulation.transactions.run import simulate\n"
         "bank = simulate(4, 40)\n"
@@ -48,8 +47,7 @@ def test_a_seed_repeats_in_another_process():
     )
 
 
-def test_who_stood_still_knows_how_it_ended():
-    """His time is up when the transaction has its turn, for the process had none: he is told that it is aborted."""
+def test_transactions_that_expire_while_the_coordinator_is_paused_abort():
     ends = []
 
     async def transfer(coordinator):
@@ -75,8 +73,7 @@ def test_who_stood_still_knows_how_it_ended():
 
 
 @pytest.mark.slow
-def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
-    """And with what happened before."""
+def test_transaction_simulation_failure_prints_history_and_replay_command(monkeypatch):
     BUGS["a decision is told only once"].plant(monkeypatch)
     said = []
     assert not run(1, 3, said.append)
@@ -87,8 +84,7 @@ def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
-def test_a_bug_is_seen_at_once(monkeypatch, name):
-    """At the first seed."""
+def test_transaction_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch, name):
     BUGS[name].plant(monkeypatch)
     with pytest.raises(Broken):
         simulate(BUGS[name].seed)
@@ -96,7 +92,6 @@ def test_a_bug_is_seen_at_once(monkeypatch, name):
 
 @pytest.mark.stress
 @pytest.mark.parametrize("name", BUGS)
-def test_every_planted_bug_is_seen(monkeypatch, name):
-    """At the seed that the page names, or at one of the next."""
+def test_transaction_simulation_finds_every_injected_bug(monkeypatch, name):
     BUGS[name].plant(monkeypatch)
     assert_seen(simulate, BUGS[name])

@@ -1,4 +1,4 @@
-"""The world of the simulation: clocks, pauses, ends of processes, and a run that repeats."""
+"""The simulator: clocks, pauses, process termination and determinism."""
 
 import time
 
@@ -38,8 +38,7 @@ def test_each_host_has_a_clock_of_its_own(world):
     assert world.now == 20
 
 
-def test_a_pause_holds_one_process_up_and_no_clock(world):
-    """Time goes on, for the others and for the clock of the one that stands still."""
+def test_simulated_pause_stops_one_process_while_clocks_keep_running(world):
     seen = []
 
     async def tell():
@@ -56,8 +55,7 @@ def test_a_pause_holds_one_process_up_and_no_clock(world):
     assert [when for name, when in seen if name == "b"] == [1, 2, 3, 4, 5, 6, 7]
 
 
-def test_wall_time_is_the_hosts_and_may_be_set(world):
-    """A step of the wall clock moves no monotonic clock."""
+def test_simulated_wall_clock_step_does_not_move_the_monotonic_clock(world):
     told = []
 
     async def tell():
@@ -73,8 +71,7 @@ def test_wall_time_is_the_hosts_and_may_be_set(world):
     assert time.time() > 1_700_000_000
 
 
-def test_a_process_that_ends_has_no_effects_any_more(world):
-    """What it does on its way out is not sent, whether it was killed or the power went; the next life is a new one."""
+def test_killed_simulated_process_sends_nothing_during_cleanup(world):
     arrived = []
     a, b = world.host("a"), world.host("b")
 
@@ -100,8 +97,7 @@ def test_a_process_that_ends_has_no_effects_any_more(world):
     assert a.lives == 2
 
 
-def test_a_thread_takes_time_and_is_none(world):
-    """The loop goes on while a worker thread waits for the disk; without one it stands still."""
+def test_simulated_worker_thread_takes_time_without_blocking_the_loop(world):
     order = []
     host = world.host("a")
 
@@ -129,9 +125,7 @@ def test_a_thread_takes_time_and_is_none(world):
     assert order.index("woken") > 2
 
 
-def test_what_is_broken_ends_the_run(world):
-    """A check fails where code of ours would contain its exception, and the run ends all the same."""
-
+def test_first_invariant_violation_ends_the_simulation(world):
     async def main():
         world.broke(Broken("first"))
         world.broke(Broken("second"))
@@ -141,9 +135,7 @@ def test_what_is_broken_ends_the_run(world):
         world.run(1)
 
 
-def test_what_never_rests_is_found(world):
-    """Tasks that give each other turns for ever would stop the time."""
-
+def test_simulation_detects_a_busy_loop(world):
     async def main():
         while True:
             await anyio.lowlevel.checkpoint()
@@ -180,8 +172,7 @@ def _chatter(seed):
 
 
 @pytest.mark.slow
-def test_a_seed_repeats_to_the_step():
-    """Two runs are the same in every turn of every loop, also where many tasks are cancelled at once."""
+def test_same_seed_gives_the_same_simulation_steps():
     first = _chatter(3)
     assert len(first) > 100
     assert _chatter(3) == first

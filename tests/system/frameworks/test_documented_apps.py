@@ -1,4 +1,4 @@
-"""The programs of docs/grpc/frameworks.md run by the commands below them, and answer by calls to a server."""
+"""The applications and notebook cells of docs/grpc/frameworks.md."""
 
 import os
 import re
@@ -81,8 +81,7 @@ def fetch(url):
 
 
 @pytest.mark.parametrize(("program", "command"), PROGRAMS, ids=["fastapi", "starlette", "aiohttp", "django"])
-def test_a_program(program, command, tmp_path, target):
-    """The application asks the server in its handlers, and ends without a word of something left open."""
+def test_documented_framework_app_makes_calls_and_exits_cleanly(program, command, tmp_path, target):
     needed(program + command)
     with running(program, command, tmp_path, target) as url:
         assert fetch(url) == "SERVING"
@@ -117,8 +116,7 @@ def run():
     kernel.shutdown_kernel()
 
 
-def test_a_notebook(run, target):
-    """The cells run one after the other, in one kernel, whose interrupt ends a call that waits."""
+def test_documented_notebook_cells_run_and_an_interrupt_ends_a_blocked_call(run, target):
     cells = [cell.replace("localhost:50051", target) for cell in CELLS]
     assert [run(cell) for cell in cells] == [[], ["'SERVING'"], [], ["'SERVING'"]]
     endless = "for reply in stub.watch(HealthCheckRequest(service='orbit')): print(reply.status.name)"
@@ -126,6 +124,5 @@ def test_a_notebook(run, target):
     assert run(cells[-1]) == ["'SERVING'"]
 
 
-def test_everything_on_the_page_is_run():
-    """Each block is a program with its command, or a cell."""
+def test_every_code_block_of_the_frameworks_page_is_run():
     assert len(PROGRAMS) + len(CELLS) == len(BLOCKS)

@@ -1,4 +1,4 @@
-"""A peer that is away for an hour is sixty lines of the log, and not one for each attempt; on virtual time."""
+"""Log volume during an hour-long outage, in virtual time."""
 
 import logging
 from collections import Counter
@@ -151,8 +151,7 @@ async def etcd():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("story", [channel, pool, actor_link, raft, transactions, etcd])
-async def test_an_hour(story, caplog):
-    """Each kind of peer: a warning a minute from each part of the library that wants to reach it, and no more."""
+async def test_hour_long_outage_logs_about_one_warning_per_minute(story, caplog):
     caplog.set_level(logging.INFO)
     await story()
     warnings = Counter(record.msg for record in caplog.records if record.levelno > logging.INFO)
@@ -160,8 +159,7 @@ async def test_an_hour(story, caplog):
     assert len(caplog.records) <= 4 * HOUR / OUTAGE
 
 
-def test_elections_that_nobody_wins(caplog):
-    """So it is with them: a node that stands again and again says so once a minute, until there is a leader."""
+def test_repeated_failed_elections_are_logged_once_per_minute(caplog):
     caplog.set_level(logging.INFO)
     notice = LeaderChangeLog("a")
     for term in range(1, 3_601):

@@ -1,0 +1,174 @@
+"""The suite's own machinery: tiers, skips in CI, stall detection, seeding and rules for fixtures."""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from orbit_net.client import Channel
+from orbit_net.server import Server
+from support.chance import fix_chance
+from support.pytest_run import run_pytest
+
+CASES = """
+import pytest
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
+@pytest.mark.parametrize("a", range(5))
+@pytest.mark.parametrize("b", range(5))
+def test_product(anyio_backend, a, b): pass
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
+def test_loops(anyio_backend): pass
+
+@pytest.mark.slow
+def test_marked(): pass
+"""
+SKIPS = """
+import pytest
+
+def test_missing(): pytest.skip("no etcd here")
+def test_other_loop(): pytest.skip("not applicable: trio")
+"""
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_each_case_is_in_exactly_one_tier(tmp_path):
+    (tmp_path / "test_cases.py").write_text(CASES)
+    quick, slow = (
+        set(re.findall(r"::(\S+)", run_pytest(tmp_path, "-p", "support.tiers", "--co", "-q", f"--tier={tier}").stdout))
+        for tier in ("quick", "slow")
+    )
+    assert (len(quick | slow), quick & slow) == (53, set())
+    assert "test_marked" in slow
+    assert len([name for name in quick if "test_loops" in name]) == 1
+    sample = re.findall(r"product\[(\d)-(\d)", " ".join(quick))
+    assert len(sample) < 10
+    assert {b for b, _ in sample} == {a for _, a in sample} == set("01234")
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_slow_tier_lists_the_cases_that_the_quick_tier_runs(tmp_path):
+    (tmp_path / "test_cases.py").write_text(CASES)
+    collect = [tmp_path, "-p", "support.tiers", "--co", "-q"]
+    run_pytest(*collect, "--tier=slow", f"--list-quick={tmp_path / 'listed'}")
+    quick = re.findall(r"\S+::\S+", run_pytest(*collect, "--tier=quick").stdout)
+    assert quick
+    assert (tmp_path / "listed").read_text().split() == sorted(quick)
+
+
+@pytest.mark.once
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("ci", "summary"), [("", "1 skipped, 1 not applicable"), ("true", "1 failed, 1 not applicable")]
+)
+def test_missing_program_fails_only_in_ci(tmp_path, monkeypatch, ci, summary):
+    monkeypatch.setenv("CI", ci)
+    (tmp_path / "test_skips.py").write_text(SKIPS)
+    assert summary in run_pytest(tmp_path, "-p", "support.skips", "-q").stdout
+
+
+STALLING = """
+import anyio
+import pytest
+
+from support.settle import turns
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture(params=["asyncio", "trio"])
+def anyio_backend(request):
+    return request.param
+
+
+async def test_hurried():
+    with anyio.fail_after(1):
+        await turns(50)
+
+
+async def test_hurried_in_virtual_time(virtual_time):
+    await test_hurried()
+
+
+async def test_counting_seconds():
+    began = anyio.current_time()
+    await turns(50)
+    assert round(anyio.current_time() - began) == 0
+
+
+async def test_patient():
+    with anyio.fail_after(60):
+        await anyio.sleep(0.05)
+"""
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_stalls_plugin_fails_only_tests_that_depend_on_real_time(tmp_path):
+    (tmp_path / "test_some.py").write_text(STALLING, "utf-8")
+    done = run_pytest(tmp_path, "-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio")
+    assert re.findall(r"^FAILED \S+::(\S+)", done.stdout, re.MULTILINE) == [
+        "test_hurried[asyncio]",
+        "test_hurried[trio]",
+        "test_counting_seconds[asyncio]",
+        "test_counting_seconds[trio]",
+    ], done.stdout + done.stderr
+    assert "4 failed, 4 passed" in done.stdout
+    assert done.stdout.count("in the turns [") == 4
+
+
+def drawn(name, source):
+    """Return a number from each of two sources, in a test called ``name``."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        fix_chance(monkeypatch, name)
+        return [source().random(), source().random()]
+
+
+@pytest.mark.parametrize(
+    "source", [lambda: Channel("a:1").retries.random, lambda: Server([])._random], ids=["shared", "its own"]
+)
+def test_library_jitter_is_reproducible_per_test_and_differs_between_tests(source):
+    assert drawn("a", source) == drawn("a", source)
+    assert len({*drawn("a", source), *drawn("b", source)}) == 4
+
+
+def test_seeding_the_library_leaves_other_random_generators_unseeded():
+    """Otherwise Hypothesis would find the same examples in each search."""
+    assert drawn("a", Random) != drawn("a", Random)
+
+
+TESTS = Path(__file__).parents[1]
+DEADLINES = {"fail_after", "move_on_after", "fail_at", "move_on_at"}
+
+
+def held(function: ast.AsyncFunctionDef) -> set[str]:
+    """Return the deadlines that are open at a ``yield`` of a fixture."""
+    if not any("fixture" in ast.unparse(decorator) for decorator in function.decorator_list):
+        return set()
+    return {
+        call.func.attr
+        for block in ast.walk(function)
+        if isinstance(block, (ast.With, ast.AsyncWith)) and any(isinstance(part, ast.Yield) for part in ast.walk(block))
+        for item in block.items
+        for call in ast.walk(item.context_expr)
+        if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) and call.func.attr in DEADLINES
+    }
+
+
+@pytest.mark.slow
+def test_no_fixture_holds_a_deadline_while_its_test_runs() -> None:
+    """One that passes cancels the task in which anyio runs all tests, and on trio the suite then hangs for ever."""
+    found = [
+        f"{path.relative_to(TESTS)}: {function.name}"
+        for path in TESTS.rglob("*.py")
+        for function in ast.walk(ast.parse(path.read_text()))
+        if isinstance(function, ast.AsyncFunctionDef) and held(function)
+    ]
+    assert found == []
