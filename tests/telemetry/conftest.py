@@ -9,19 +9,18 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "scripts"))
 collect_ignore_glob = []
 if find_spec("prometheus_client") is None:
     collect_ignore_glob += [
-        "test_one_trace.py",
-        "test_panels.py",
+        "test_multiprocess_traces.py",
         "test_scraped_cluster.py",
         "test_prometheus*.py",
         "test_worker_pages.py",
     ]
 if find_spec("opentelemetry") is None or find_spec("opentelemetry.sdk") is None:
     collect_ignore_glob += [
-        "test_all*.py",
+        "test_random_failures.py",
         "test_cluster_traces.py",
         "test_json_log.py",
         "test_measurements.py",
-        "test_one_trace.py",
+        "test_multiprocess_traces.py",
         "test_scraped_cluster.py",
-        "test_trace*.py",
+        "test_traces.py",
     ]

@@ -1,4 +1,4 @@
-"""Alerts fire when they should, by Prometheus' own reckoning."""
+"""Alert rules, evaluated by promtool."""
 
 import json
 import subprocess
@@ -97,8 +97,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_what_an_alert_is_for(case, tmp_path):
-    """After half an hour of it those alerts fire, and no other."""
+def test_each_scenario_fires_exactly_its_expected_alerts(case, tmp_path):
     series, expected = CASES[case]
     firing = 'sum(ALERTS{{alertname="{}", alertstate="firing"}})'
     yes = [{"labels": "{}", "value": 1}]
@@ -119,6 +118,5 @@ def test_what_an_alert_is_for(case, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_every_alert_has_a_case():
-    """One that nothing raises is no alert."""
+def test_every_alert_has_a_scenario_that_fires_it():
     assert set().union(*(expected for _, expected in CASES.values())) == set(NAMES)

@@ -1,4 +1,4 @@
-"""What is counted of how calls are shared out among servers."""
+"""Load balancing metrics."""
 
 from contextlib import suppress
 
@@ -17,8 +17,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once]
 OUTLIERS = "grpc.lb.outlier_detection.ejections_"
 
 
-async def test_weights():
-    """Servers count as without a weight until they have reported; then there is one for each."""
+async def test_weighted_round_robin_metrics_show_weights_once_backends_report():
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1, out_of_band=True, report_period=0.05)
     metrics = {}
 
@@ -51,8 +50,7 @@ async def failing(channel, stub, servers, chosen):
     servers.services[chosen].failing = True
 
 
-async def test_outliers():
-    """One that is left out counts by the rule that found it, and is no longer left out when the channel is gone."""
+async def test_outlier_ejection_is_counted_by_rule_and_cleared_on_channel_close():
     detection = OutlierDetection(
         interval=0.2, base_ejection=60, success_rate=None, failure_percentage=FailurePercentage(request_volume=5)
     )
@@ -68,8 +66,7 @@ async def test_outliers():
         assert counted(told, f"{OUTLIERS}enforced_success_rate") == {labels: 0}
 
 
-async def test_too_many_outliers():
-    """What is found and spared counts too."""
+async def test_outlier_over_the_ejection_limit_is_counted_as_overflow():
     detection = OutlierDetection(
         interval=0.2,
         max_ejected_percent=0,

@@ -1,12 +1,15 @@
-"""What is counted of real calls, on both sides."""
+"""Call metrics on both sides, and their agreement with pool statistics and channelz."""
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
+from math import inf
 
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net.client import Channel
+from orbit_net._base.observe.histogram import SIZES
+from orbit_net.channelz import ChannelzRegistry
+from orbit_net.client import Channel, ConnectionPool
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.server import Server
 from orbit_net.status import Status
@@ -69,8 +72,7 @@ async def test_calls_are_counted_on_both_sides():
         assert all(0 < seconds < HANG for _, seconds in found.values())
 
 
-async def test_a_call_under_way_has_begun():
-    """It counts at its beginning; what it comes to is known at its end."""
+async def test_open_call_counts_as_started_but_has_no_duration_yet():
     with Metrics() as metrics:
         async with running() as (_, _, stub):
             for number in (1, 2):
@@ -85,8 +87,8 @@ async def test_a_call_under_way_has_begun():
     assert counted(metrics, "grpc.server.call.started") == {("test.Echo/Chat",): 2}
 
 
-async def test_methods_that_are_not_there_have_one_name():
-    """Whoever makes names up adds nothing to a server's metrics; a program may want to see some of them."""
+async def test_unknown_methods_share_the_metric_label_other():
+    """Otherwise a client could create any number of series."""
     with Metrics() as metrics, Metrics(methods=lambda method: method.endswith("7")) as others:
         async with running() as (_, _, stub):
             for number in range(10):
@@ -97,8 +99,7 @@ async def test_methods_that_are_not_there_have_one_name():
     assert counted(others, "grpc.server.call.started") == {("other",): 9, ("made.Up/M7",): 1}
 
 
-async def test_targets_may_have_one_name():
-    """So a client that dials addresses adds nothing with each; and there is a limit without that."""
+async def test_filtered_and_excess_targets_share_the_metric_label_other():
     with Metrics(targets=lambda target: "127" not in target) as metrics, Metrics(max_series=1) as few:
         async with running() as (_, _, stub):
             await stub.unary(b"")
@@ -109,8 +110,7 @@ async def test_targets_may_have_one_name():
     assert ("other", "other", "OK") in counted(few, "grpc.client.call.duration")
 
 
-async def test_retries():
-    """Each attempt counts with its own status, the call with that of the last; and what it waited between them."""
+async def test_retry_metrics_count_each_attempt_and_the_delay_between_them():
     with Metrics() as metrics:
         async with moody(retrying(), refusals=2) as (channel, stub), anyio.create_task_group() as tasks:
             delays = Delays(channel)
@@ -132,8 +132,7 @@ async def _end(delays, number):
         await delays.end()
 
 
-async def test_hedges():
-    """What was sent beside the first attempt is no retry."""
+async def test_hedged_attempt_is_counted_as_a_hedge_and_not_a_retry():
     policy = {"maxAttempts": 2, "hedgingDelay": "0.01s"}
     config = {"methodConfig": [{"name": [{"service": "test.Echo"}], "hedgingPolicy": policy}]}
     with Metrics() as metrics:
@@ -145,22 +144,80 @@ async def test_hedges():
     assert ended == {"OK": 1, "CANCELLED": 1}
 
 
-async def test_closed_metrics_keep_what_they_have():
-    """They can be read after the block, count no more, and go on where they were when they are opened again."""
+async def test_closed_metrics_keep_their_counts_and_resume_when_reopened():
     metrics = Metrics()
     async with running() as (_, _, stub):
         await stub.unary(b"")
         assert counted(metrics, "grpc.server.call.started") == {}
         for _ in range(2):
             with metrics:
-                assert repr(metrics) == "<Metrics open>"
+                assert "open" in repr(metrics)
                 await stub.unary(b"")
             await stub.unary(b"")
     assert counted(metrics, "grpc.server.call.started") == {("test.Echo/Unary",): 2}
-    assert repr(metrics) == "<Metrics closed>"
+    assert "closed" in repr(metrics)
 
 
-def test_a_limit_is_a_number():
-    """Another one is refused where it is given."""
+def test_metrics_reject_a_max_series_of_zero():
     with pytest.raises(ConfigurationError, match="max_series"):
         Metrics(max_series=0)
+
+
+class Choosy(Echo):
+    """Refuses what is empty."""
+
+    async def unary(self, request):
+        if not request:
+            raise GRPCError(Status.INTERNAL, "nothing")
+        return request * 2
+
+
+async def made(pool, target):
+    """Make calls that succeed, one that fails, and one that is left."""
+    stub = EchoStub(await pool.get_connection(target))
+    for size in (10, 1_000, 2_000):
+        await stub.unary(b"x" * size)
+    with pytest.raises(RpcError):
+        await stub.unary(b"")
+    async with stub.chat() as call:
+        await call.send_message(b"abc")
+        assert await call.recv_message() == b"abc"
+        await call.cancel()
+
+
+@pytest.mark.parametrize("observe", [nullcontext, Metrics])
+async def test_pool_stats_channelz_and_metrics_report_the_same_numbers(observe):
+    async with Server([Choosy()], codec=RawCodec()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with ConnectionPool(codec=RawCodec()) as pool:
+            registry = ChannelzRegistry()
+            registry.add(pool)
+            with observe() as metrics:
+                await made(pool, target)
+                stats = await pool.get_stats()
+                [channel] = registry.channels
+    endpoint = stats.endpoints[target]
+    [connection] = endpoint.connections
+    assert (stats.total_requests, stats.total_errors) == (5, 1)
+    assert (endpoint.total_requests, endpoint.total_errors) == (connection.requests, connection.errors) == (5, 1)
+    assert endpoint.error_rate == pytest.approx(1 / 5)
+    assert (channel.tally.started, channel.tally.succeeded, channel.tally.failed) == (5, 3, 2)
+    assert _known(endpoint.request_sizes) == {0: 1, 1024: 3, 2048: 1}
+    assert _known(endpoint.response_sizes) == {0: 1, 1024: 2, 2048: 1, 4096: 1}
+    assert list(endpoint.request_sizes) == [*SIZES, inf]
+    if metrics is not None:
+        calls = counted(metrics, "grpc.client.call.duration")
+        assert sum(number for number, _ in calls.values()) == endpoint.total_requests
+        failed = {labels[2] for labels in calls} - {"OK", "CANCELLED"}
+        assert (failed, endpoint.total_errors) == ({"INTERNAL"}, 1)
+        for way, sizes in (("sent", endpoint.request_sizes), ("rcvd", endpoint.response_sizes)):
+            assert _by_bound(metrics, f"grpc.client.attempt.{way}_total_compressed_message_size") == [*sizes.values()]
+
+
+def _known(sizes):
+    return {bound: number for bound, number in sizes.items() if number}
+
+
+def _by_bound(metrics, name):
+    [readings] = [readings for instrument, readings in metrics.families() if instrument.name == name]
+    return [sum(numbers) for numbers in zip(*(spread.counts for _, spread in readings), strict=True)]

@@ -1,4 +1,4 @@
-"""What is counted of actors, transactions, Raft and directories."""
+"""Metrics of actors, transactions, Raft and directories."""
 
 import time
 from dataclasses import replace
@@ -28,8 +28,7 @@ def numbers(metrics, name):
     return {labels: number for labels, (number, _) in counted(metrics, name).items()}
 
 
-async def test_actors():
-    """Invocations count at the caller and at the actor, by their outcome; actors while they live."""
+async def test_invocations_are_counted_by_outcome_and_actors_while_active():
     with Metrics() as metrics:
         async with cluster("n1", "c1") as ([node, caller], _):
             ledger = caller.ref("Ledger", "a")
@@ -50,8 +49,7 @@ async def test_actors():
         assert counted(metrics, "orbit.directory.node_active")[str(node.node_id),] == 0
 
 
-async def test_actors_that_live_elsewhere():
-    """An invocation that came to a wrong node counts there, and the owner that was learnt from it."""
+async def test_forwarded_invocation_counts_a_reroute_and_a_directory_correction():
     async with cluster("n1", "n2", "c1") as ([one, two, caller], _):
         [key] = owned_by(two)
         caller.directory.disowned(caller.ref("Ledger", key).reference, two.node_id, found=one.node_id)
@@ -69,8 +67,7 @@ async def test_saves_and_reminders_are_counted(actor_cluster):
     assert numbers(metrics, "orbit.reminder.delay") == {("Wallet", "deposit", "value"): 1}
 
 
-async def test_transactions():
-    """Each phase counts on its side with its outcome, and nobody is in doubt when all is over."""
+async def test_transaction_phases_are_counted_by_role_and_outcome():
     with Metrics() as metrics:
         async with bank("a", "b") as nodes:
             await transfer(nodes.nodes["a"], account("a"), account("b"), 1)
@@ -89,8 +86,7 @@ def _ends(metrics):
     return {outcome: number for (_, phase, outcome), number in phases.items() if phase == "end"}
 
 
-def test_doubts():
-    """They count from the vote, or the restart, to the decision, and it is known since when the first one waits."""
+def test_in_doubt_gauges_track_votes_until_their_decision():
     tallies = Tallies(INSTRUMENTS, 10)
     metrics = TransactionMetrics(tallies)
     actors = tuple(AddressableReference("Account", StringKey(key)) for key in "ab")
@@ -115,8 +111,7 @@ def test_doubts():
     assert doubts() == {"orbit.transactions.in_doubt": 0, "orbit.transactions.in_doubt_since": 0}
 
 
-async def test_raft():
-    """One node leads and all know it; commands count where they were proposed, and snapshots where they are made."""
+async def test_raft_metrics_show_the_leader_commits_and_snapshots():
     with Metrics() as metrics:
         async with running(config=replace(CONFIG, snapshot_threshold=10)) as members:
             leader = await members.leader()

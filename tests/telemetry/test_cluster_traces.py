@@ -39,8 +39,7 @@ class Relay:
         return 1 + await self.nodes[keys[0]].ref("Relay", keys[0]).invoke("tell", keys[1:])
 
 
-async def test_from_actor_to_actor():
-    """One trace over two nodes, also where an invocation came to a wrong one: each under what has caused it."""
+async def test_nested_and_forwarded_invocations_form_one_trace():
     async with cluster("n1", "n2", "c1", actor=Relay) as ([one, two, caller], _):
         [first], [second] = owned_by(one, actor="Relay"), owned_by(two, actor="Relay")
         Relay.nodes = {second: one}
@@ -59,8 +58,7 @@ async def test_from_actor_to_actor():
     assert {span.status.status_code for span in spans if span.name[:3] in ("Inv", "Run")} == {StatusCode.OK}
 
 
-async def test_an_invocation_that_fails():
-    """Its spans say so, and the next one of the same actor is under its own caller."""
+async def test_failed_invocation_marks_its_spans_and_does_not_parent_the_next():
     async with cluster("n1", "c1") as ([_, caller], _):
         ledger = caller.ref("Ledger", "a")
         with recorded() as (tracer, finished):
@@ -75,8 +73,7 @@ async def test_an_invocation_that_fails():
     assert parents(spans, named(spans, "Run.Ledger.add")) == ["Run.Ledger.add", "Invoke.Ledger.add", "caller"]
 
 
-async def test_an_invocation_that_is_asked_again():
-    """The span has each time as an event, with the reason."""
+async def test_invocation_retry_is_a_span_event_with_its_reason():
     async with cluster("n1", "c1") as ([_, caller], wires):
         wires.down.add("n1:1")
         with recorded() as (_, finished):
@@ -101,8 +98,7 @@ async def test_saves_and_reminders_have_spans_under_their_turn(actor_cluster):
     assert named(spans, "Remind.Wallet.deposit").attributes["orbit.reminder"] == "promise"
 
 
-async def test_no_trace():
-    """Where the caller has decided against one, the actor knows it too, and nobody makes a span."""
+async def test_unsampled_caller_produces_no_invocation_spans():
     parent = trace.SpanContext(0xABC, 0xDEF, is_remote=False, trace_flags=trace.TraceFlags(0))
     async with cluster("n1", "c1", actor=Relay) as ([node, caller], _):
         Relay.nodes = {"b": node}
@@ -113,8 +109,7 @@ async def test_no_trace():
     assert finished() == ()
 
 
-async def test_transactions():
-    """A transaction is a span of its caller, and under it there is one for each actor, on whatever node."""
+async def test_transaction_span_has_a_child_span_for_each_participant():
     async with bank("a", "b") as nodes:
         with recorded() as (tracer, finished):
             with tracer.start_as_current_span("caller"):
@@ -133,8 +128,7 @@ async def test_transactions():
     assert {span.status.status_code for span in (transaction, *taken.values())} == {StatusCode.OK}
 
 
-async def test_a_transaction_that_is_aborted():
-    """Its span says so, and that of the actor that has refused."""
+async def test_spans_of_an_aborted_transaction_show_the_abort_and_the_no_vote():
     async with bank("a", "b") as nodes:
         with recorded() as (_, finished):
             with pytest.raises(TransactionAborted):
@@ -144,8 +138,7 @@ async def test_a_transaction_that_is_aborted():
     assert "no" in {span.status.description for span in finished() if span.name == "Participant"}
 
 
-async def test_recovery():
-    """What goes on after a restart is in the trace of the transaction, under the span that the restart has cut off."""
+async def test_recovery_spans_join_the_trace_of_the_original_transaction():
     logs = kept()
     logs.of["a"] = Gate(MemoryLog(), Decided, after=True), MemoryVoteLog()
     async with bank("a", "b", logs=logs) as nodes:
@@ -168,8 +161,7 @@ async def test_recovery():
     assert {span.status.status_code for span in recovered} == {StatusCode.OK}
 
 
-async def test_commands_of_raft():
-    """A command is a span of who waits for it, and under that are its phases on each node."""
+async def test_raft_proposal_span_has_a_child_for_each_phase_on_each_node():
     async with running() as members:
         leader = await members.leader()
         with recorded() as (tracer, finished):
@@ -189,8 +181,7 @@ async def test_commands_of_raft():
     assert {span.parent.span_id for span in spans if span.name.startswith("Raft.")} == {command.context.span_id}
 
 
-async def test_a_proposal_that_is_refused():
-    """Its span ends with the reason, also where the caller has not begun to wait."""
+async def test_proposal_on_a_follower_ends_its_span_with_not_leader():
     async with running() as members:
         leader = await members.leader()
         other = next(member for member in members if member is not leader)

@@ -1,4 +1,4 @@
-"""What is counted of connections, pools and circuit breakers."""
+"""Metrics of connections, pools and circuit breakers."""
 
 import anyio
 import pytest
@@ -19,8 +19,7 @@ pytestmark = pytest.mark.anyio
 QUICK = ChannelSettings(backoff=BackoffPolicy(initial=0.001, maximum=0.002))
 
 
-async def test_a_connection():
-    """It is open on both sides while it lasts, and counts there as one that was made and has ended."""
+async def test_connection_metrics_count_open_and_close_on_both_sides():
     with Metrics() as metrics:
         async with running() as (_, channel, stub):
             there = (f"dns:///{channel.target}",)
@@ -35,8 +34,7 @@ async def test_a_connection():
     assert counted(metrics, "orbit.connections.lost") == {}
 
 
-async def test_connections_that_break():
-    """Those that are lost count at both sides, and those that cannot be made as well."""
+async def test_lost_connections_and_failed_attempts_are_counted():
     with Metrics(targets=lambda target: False) as metrics, anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
             network = MemoryNetwork(tasks)
@@ -53,8 +51,7 @@ async def test_connections_that_break():
     assert counted(metrics, "grpc.subchannel.connection_attempts_failed")["other",] >= 1
 
 
-async def test_clients_that_are_turned_away():
-    """A server counts them, and they are none of its connections."""
+async def test_connection_over_the_limit_counts_as_refused_and_not_as_open():
     settings = ServerSettings(connections=ConnectionLimits(total=1))
     with Metrics() as metrics:
         async with running(settings=settings) as (server, _, stub):
@@ -65,8 +62,7 @@ async def test_clients_that_are_turned_away():
             assert counted(metrics, "orbit.server.connections.open") == {(): 1}
 
 
-async def test_a_pool():
-    """It has made a connection, has used it again, and its circuit breaker has opened when there was none."""
+async def test_pool_metrics_count_openings_reuses_and_open_breakers():
     there = ("dns:///a:1",)
     with Metrics() as metrics, anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
@@ -90,8 +86,7 @@ async def test_a_pool():
         assert counted(metrics, "orbit.pool.connections") == {there: 0}
 
 
-async def test_load():
-    """What a server tells its clients of itself is shown, and the last word counts."""
+async def test_utilization_gauge_shows_the_latest_load_report():
     load = LoadMetrics()
     with Metrics() as metrics:
         for cpu in (0.2, 0.7):
@@ -100,8 +95,8 @@ async def test_load():
         assert counted(metrics, "orbit.server.utilization") == {("application",): 0.5, ("cpu",): 0.7, ("memory",): 0}
 
 
-async def test_what_is_open_is_forgotten_with_the_metrics():
-    """Nobody tells how it ends: so it is neither shown for ever nor counted below nothing."""
+async def test_closing_metrics_clears_the_open_connection_gauge():
+    """Closed metrics would miss the end of the connection."""
     metrics = Metrics()
     async with running() as (_, _, stub):
         with metrics:

@@ -1,4 +1,4 @@
-"""Dashboards and alerts ask for what is exported, and for nothing else."""
+"""Dashboards and alert rules query only exported metrics."""
 
 import json
 import re
@@ -51,14 +51,12 @@ def check(query):
         ("job:x:rate5m offset 5m", {"job:x:rate5m"}, set()),
     ],
 )
-def test_queries_are_read(query, metrics, labels):
-    """The names in a query are told from its functions, words and texts."""
+def test_promql_helper_extracts_metric_and_label_names(query, metrics, labels):
     assert asked_for(query) == (metrics, labels)
 
 
 @pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-def test_a_dashboard(path):
-    """Each query asks for what there is, no panel lies on another, and the source of the data can be chosen."""
+def test_dashboard_queries_only_exported_metrics_and_panels_do_not_overlap(path):
     board = json.loads(path.read_text("utf-8"))
     panels = board["panels"]
     assert len({panel["id"] for panel in panels}) == len(panels)
@@ -90,8 +88,7 @@ def _overlap(one, other):
     )
 
 
-def test_every_metric_is_shown():
-    """What is exported stands on a panel: else nobody would miss it."""
+def test_every_metric_appears_on_a_dashboard():
     queries = [
         target["expr"]
         for path in DASHBOARDS
@@ -103,8 +100,7 @@ def test_every_metric_is_shown():
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.get("alert") or rule["record"])
-def test_a_rule(rule):
-    """It asks for what there is, and an alert says how bad it is, what is wrong and what to do."""
+def test_alert_rule_queries_exported_metrics_and_has_severity_and_summary(rule):
     check(rule["expr"])
     if "alert" in rule:
         assert rule.keys() == {"alert", "expr", "for", "labels", "annotations"}
@@ -117,8 +113,7 @@ def test_a_rule(rule):
 
 @pytest.mark.slow
 @needs_promtool
-def test_prometheus_takes_the_rules():
-    """Its own tool has nothing against them."""
+def test_promtool_accepts_the_alert_rules():
     done = subprocess.run([PROMTOOL, "check", "rules", ALERTS], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"SUCCESS: {len(RULES)} rules found" in done.stdout

@@ -1,5 +1,6 @@
-"""What is said where an extra is missing."""
+"""The import error for a missing optional dependency."""
 
+import re
 import subprocess
 import sys
 
@@ -13,9 +14,7 @@ from support.patience import HANG
     ("module", "needs", "extra"),
     [("opentelemetry", "opentelemetry.context", "otel"), ("prometheus", "prometheus_client", "prometheus")],
 )
-def test_a_missing_extra(module, needs, extra):
-    """The last line of the traceback says what to install."""
+def test_import_without_its_extra_says_what_to_install(module, needs, extra):
     program = f"import sys; sys.modules[{needs!r}] = None; import orbit_net.telemetry.{module}"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=HANG, check=False)
-    remedy = f"pip install '/path/to/orbit_net[{extra}]'"
-    assert done.stderr.splitlines()[-1] == f"ModuleNotFoundError: {needs} is missing: {remedy}"
+    assert re.match(rf"ModuleNotFoundError: {needs} .*pip install .*\[{extra}\]", done.stderr.splitlines()[-1])

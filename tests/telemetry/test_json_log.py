@@ -1,4 +1,4 @@
-"""Lines of the log as JSON, and what is not to be read there."""
+"""The JSON log formatter and its redaction of secrets."""
 
 import json
 import logging
@@ -21,8 +21,7 @@ def line(message, *args, exc_info=None, level=logging.INFO, **extra):
     return json.loads(text)
 
 
-def test_a_record_is_an_object():
-    """The fields come by name, and numbers stay numbers."""
+def test_log_record_becomes_a_json_object_with_its_extra_fields():
     assert line("%s took %d ms", "a call", 7, node="n1", count=3, share=0.5, left=None) == {
         "time": "2026-01-01T00:00:00.250+00:00",
         "level": "INFO",
@@ -35,8 +34,7 @@ def test_a_record_is_an_object():
     }
 
 
-def test_fields_do_not_take_the_place_of_others():
-    """A program's field named ``level`` stands beside the record's own."""
+def test_extra_log_field_does_not_overwrite_a_standard_json_field():
     assert (found := line("here", level=logging.ERROR, logger="mine"))["logger"] == "orbit_net.calls"
     assert (found["level"], found["extra_logger"]) == ("ERROR", "mine")
 
@@ -52,14 +50,12 @@ def test_fields_do_not_take_the_place_of_others():
         ("basic rules", "basic rules"),
     ],
 )
-def test_secrets_in_texts_are_hidden(said, shown):
-    """Credentials go, wherever the text comes from, and what is none stays."""
+def test_json_log_redacts_credentials_in_text(said, shown):
     assert line("%s", said)["message"] == shown
     assert line("x", where=[said])["where"] == [shown]
 
 
-def test_secrets_are_known_by_their_names():
-    """What a field is called says that it is one, also inside other values."""
+def test_json_log_redacts_fields_with_secret_names():
     found = line(
         "x", metadata={"Authorization": "abc", "x-api-key": b"k", "user": "ada"}, challenge_token="t", password=1
     )
@@ -67,8 +63,7 @@ def test_secrets_are_known_by_their_names():
     assert (found["challenge_token"], found["password"]) == ("***", "***")
 
 
-def test_an_exception_is_told_in_its_line():
-    """Its traceback is one field, without the secrets of its text."""
+def test_json_log_has_the_redacted_traceback_in_one_field():
     try:
         raise ValueError("https://ada:pass@h failed")
     except ValueError:
@@ -82,8 +77,7 @@ class Unprintable:
         raise RuntimeError
 
 
-def test_any_value_has_a_text():
-    """What JSON has no form for is logged as text, however deep or odd it is."""
+def test_json_log_renders_unserializable_values_as_text():
     deep = []
     for _ in range(1_000):
         deep = [deep]
@@ -92,8 +86,7 @@ def test_any_value_has_a_text():
     assert "Unprintable" in found["e"]
 
 
-def test_a_line_names_its_span():
-    """Who looks at a trace finds its lines, and the other way round."""
+def test_json_log_line_has_the_ids_of_the_current_span():
     span = TracerProvider().get_tracer("test").start_span("work")
     with use_span(span):
         found = line("inside")

@@ -29,8 +29,7 @@ def counted(metric):
     }
 
 
-async def test_calls_are_recorded():
-    """Both sides have their instruments, with gRPC's units and buckets."""
+async def test_opentelemetry_instruments_record_calls_with_grpc_units_and_buckets():
     reader = InMemoryMetricReader()
     with Measurements(MeterProvider([reader])):
         async with running() as (_, channel, stub):

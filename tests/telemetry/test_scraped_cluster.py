@@ -23,8 +23,7 @@ def leads(killed):
 
 
 @pytest.mark.parametrize("anyio_backend", ["trio"])  # a minute of the whole is enough
-async def test_no_leader(tmp_path, anyio_backend_name):
-    """A killed leader is followed by another one, and nobody is woken; when that one is killed too, the alert fires."""
+async def test_no_leader_alert_fires_only_after_quorum_is_lost(tmp_path, anyio_backend_name):
     rules = tmp_path / "alerts.yml"
     rules.write_text(ALERTS.read_text("utf-8").replace("for: 30s", "for: 3s"))
     async with bank(anyio_backend_name, tmp_path) as (nodes, leader, source, target):

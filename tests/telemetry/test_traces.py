@@ -1,4 +1,4 @@
-"""Spans of calls: whose child each is, what it says, and when there is none."""
+"""Spans of calls, and propagation of trace context in headers."""
 
 from contextlib import asynccontextmanager
 
@@ -6,6 +6,9 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 from opentelemetry import baggage, context, trace
+from opentelemetry.baggage.propagation import W3CBaggagePropagator
+from opentelemetry.context import Context
+from opentelemetry.propagators.composite import CompositePropagator
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -18,6 +21,7 @@ from orbit_net.errors import RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 from orbit_net.telemetry.opentelemetry import Traces
+from orbit_net.telemetry.trace_context import TraceFields, Untraced
 from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec, running
 from support.settle import until
@@ -40,8 +44,7 @@ class Relay(Echo):
             return await self._stub.unary(request)
 
 
-async def test_one_tree():
-    """From the caller's span over two calls and their attempts to the last handler: one trace, each under its cause."""
+async def test_nested_calls_form_one_trace_under_the_callers_span():
     with recorded() as (tracer, finished):
         async with running() as (_, _, inner), running(Relay(tracer, inner)) as (_, _, stub):
             with tracer.start_as_current_span("caller") as caller:
@@ -56,7 +59,7 @@ async def test_one_tree():
     assert work.parent.is_remote is False
 
 
-async def test_what_a_span_says():
+async def test_call_spans_have_the_kinds_events_and_attributes_of_grfc_a72():
     """Kinds, events and attributes are those of gRFC A72."""
     with recorded() as (_, finished):
         async with running() as (_, _, stub):
@@ -79,8 +82,7 @@ async def test_what_a_span_says():
     assert {span.instrumentation_scope.name for span in spans} == {"orbit_net"}
 
 
-async def test_messages_of_a_stream():
-    """They are counted from 0 in each direction; one that is compressed has two sizes."""
+async def test_span_message_events_have_sequence_numbers_and_compressed_sizes():
     with recorded() as (_, finished):
         async with running() as (_, _, stub):
             async with stub.chat(compression="gzip") as stream:
@@ -122,8 +124,7 @@ async def refusing(**options):
             yield channel, EchoStub(channel)
 
 
-async def test_attempts():
-    """A call that was tried again has a span for each attempt, and each of them its own at the server."""
+async def test_retried_call_has_a_client_and_a_server_span_per_attempt():
     with recorded() as (_, finished):
         async with refusing(service_config=retrying()) as (channel, stub), anyio.create_task_group() as tasks:
             tasks.start_soon(Delays(channel).end)
@@ -140,8 +141,7 @@ async def test_attempts():
     assert causes == {first.context.span_id: "UNAVAILABLE: not now", second.context.span_id: None}
 
 
-async def test_a_failure():
-    """The call's span has the status and its text."""
+async def test_span_of_a_failed_call_has_its_status_and_message():
     with recorded() as (_, finished):
         async with refusing() as (_, stub):
             with pytest.raises(RpcError):
@@ -165,8 +165,7 @@ def declined(header=UNSAMPLED):
 
 
 @pytest.mark.parametrize("sampler", [ParentBased(ALWAYS_ON), ParentBased(ALWAYS_OFF)], ids=["by caller", "by sampler"])
-async def test_no_trace(sampler):
-    """Where it was decided against one, there is no span, and the server is told so."""
+async def test_unsampled_call_records_no_span_but_propagates_its_context(sampler):
     with recorded(sampler=sampler) as (_, finished):
         async with running(Telling()) as (_, _, stub):
             outside = declined() if "root:AlwaysOn" in sampler.get_description() else context.Context()
@@ -189,8 +188,7 @@ class Passing(Echo):
         return await self._stub.unary(request)
 
 
-async def test_a_decision_goes_on_unchanged():
-    """A handler whose caller wants no trace tells the next server the same, with the fields as they came."""
+async def test_handler_forwards_an_unsampled_traceparent_unchanged():
     with recorded() as (_, finished):
         async with running(Telling()) as (_, _, inner), running(Passing(inner)) as (_, _, stub):
             token = context.attach(declined())
@@ -200,8 +198,7 @@ async def test_a_decision_goes_on_unchanged():
     assert finished() == ()
 
 
-async def test_methods_that_are_not_there():
-    """Their spans have an end too, and leave nothing in the connection for the calls that follow."""
+async def test_span_of_an_unknown_method_ends_with_unimplemented():
     with recorded() as (_, finished):
         async with running() as (_, _, stub):
             with pytest.raises(RpcError):
@@ -214,8 +211,7 @@ async def test_methods_that_are_not_there():
 
 
 @pytest.mark.parametrize("sampler", [ALWAYS_ON, ALWAYS_OFF], ids=["traced", "not traced"])
-async def test_the_context_of_a_connection_stays_clean(sampler):
-    """A call that reaches no handler has a context of its own: no span is left where the next calls are read."""
+async def test_span_of_an_unknown_method_does_not_leak_into_later_calls(sampler):
     seen = []
 
     class Seeing(Echo):
@@ -233,8 +229,7 @@ async def test_the_context_of_a_connection_stays_clean(sampler):
         assert not seen.pop().is_valid
 
 
-async def test_open_calls_end_with_the_traces():
-    """What is still going on when nobody records any more has spans with an end."""
+async def test_closing_traces_ends_the_spans_of_open_calls():
     exporter = InMemorySpanExporter()
     tracers = TracerProvider()
     tracers.add_span_processor(SimpleSpanProcessor(exporter))
@@ -247,3 +242,81 @@ async def test_open_calls_end_with_the_traces():
             assert len(exporter.get_finished_spans()) == 3
             await stream.end()
     assert len(exporter.get_finished_spans()) == 3
+
+
+PARENT = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-"
+PROPAGATOR = CompositePropagator([TraceContextTextMapPropagator(), W3CBaggagePropagator()])
+FIELDS = TraceFields(PROPAGATOR)
+
+
+def span_in(context):
+    """Return what a context says of its span."""
+    return trace.get_current_span(context).get_span_context()
+
+
+@pytest.mark.parametrize(("flags", "sampled"), [(b"00", False), (b"01", True), (b"02", False), (b"ff", True)])
+def test_traceparent_header_becomes_the_remote_parent_span(flags, sampled):
+    context = FIELDS.read([(b"user-agent", b"x"), (b"traceparent", PARENT + flags), (b"tracestate", b"a=1")])
+    span = span_in(context)
+    assert (f"{span.trace_id:032x}", f"{span.span_id:016x}") == tuple(PARENT.decode().split("-")[1:3])
+    assert (span.is_remote, bool(span.trace_flags.sampled), dict(span.trace_state)) == (True, sampled, {"a": "1"})
+    assert isinstance(context, Untraced) is not sampled
+    assert not trace.get_current_span(context).is_recording()
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        [],
+        [(b"traceparent", b"")],
+        [(b"traceparent", b"00-" + b"0" * 32 + b"-b7ad6b7169203331-00")],
+        [(b"traceparent", b"00-0af7651916cd43dd8448eb211c80319c-" + b"0" * 16 + b"-00")],
+        [(b"traceparent", PARENT + b"00-more")],
+        [(b"traceparent", PARENT.upper() + b"00\xff")],
+    ],
+)
+def test_missing_or_invalid_traceparent_gives_no_parent_span(fields):
+    context = FIELDS.read(fields)
+    assert not isinstance(context, Untraced)
+    assert not span_in(context).is_valid
+
+
+def test_baggage_is_read_and_forwarded_unchanged():
+    fields = [(b"traceparent", PARENT + b"00"), (b"baggage", b"of=ada,for=eve")]
+    context = FIELDS.read(fields)
+    assert baggage.get_all(context) == {"of": "ada", "for": "eve"}
+    assert FIELDS.write(context) == fields
+
+
+def test_baggage_added_to_an_unsampled_context_is_propagated():
+    context = FIELDS.read([(b"traceparent", PARENT + b"00")])
+    changed = baggage.set_baggage("of", "ada", context)
+    assert sorted(FIELDS.write(changed)) == [(b"baggage", b"of=ada"), (b"traceparent", PARENT + b"00")]
+
+
+@pytest.mark.parametrize("state", [None, trace.TraceState([("a", "1")])])
+@pytest.mark.parametrize("extra", [{}, {"of": "ada"}])
+def test_trace_headers_equal_those_of_the_opentelemetry_propagator(state, extra):
+    span = trace.NonRecordingSpan(trace.SpanContext(0xABC, 0xDEF, False, trace.TraceFlags(1), state))
+    context = trace.set_span_in_context(span, Context())
+    for name, value in extra.items():
+        context = baggage.set_baggage(name, value, context)
+    carrier = {}
+    PROPAGATOR.inject(carrier, context)
+    assert carrier["traceparent"] == f"00-{0xABC:032x}-{0xDEF:016x}-01"
+    assert dict(FIELDS.write(context)) == {name.encode(): value.encode() for name, value in carrier.items()}
+
+
+def test_empty_context_produces_no_trace_headers():
+    assert FIELDS.write(Context()) == []
+
+
+def test_several_baggage_fields_are_one_list():
+    """OpenTelemetry 1.27 reads only the first value that it is given."""
+
+    class FirstOnly(W3CBaggagePropagator):
+        def extract(self, carrier, context=None, *rest):
+            return super().extract({name: values[:1] for name, values in carrier.items()}, context, *rest)
+
+    context = TraceFields(FirstOnly()).read([(b"baggage", b"tenant=a"), (b"baggage", b"user=b")])
+    assert baggage.get_all(context) == {"tenant": "a", "user": "b"}

@@ -1,4 +1,4 @@
-"""Several processes on one page."""
+"""One metrics page for several worker processes."""
 
 import os
 import signal
@@ -34,8 +34,7 @@ calls_total{method="b"} 4.0
 """
 
 
-def test_pages_become_one():
-    """Each metric stands there once, and each value has the process that it is of."""
+def test_worker_metric_pages_merge_with_a_pid_label():
     whole = samples(b"".join(merge_pages({"1": ONE, "2": OTHER, "3": ""})).decode())
     assert whole == {
         "calls_total": {
@@ -63,8 +62,7 @@ def program(anyio_backend, tmp_path):
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.anyio
-async def test_workers(program):
-    """The calls of each process are on the page, by its number; one that is killed goes, and its successor comes."""
+async def test_metrics_page_drops_a_killed_worker_and_shows_its_replacement(program):
     target, page = program
     calls = {}
 

@@ -1,4 +1,4 @@
-"""Metrics, measurements and traces beside each other, whatever becomes of the calls."""
+"""Metrics and traces together, under random call failures."""
 
 import logging
 from contextlib import suppress
@@ -84,8 +84,7 @@ async def _cut(channel, random):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-async def test_nothing_is_left_and_the_sums_agree(seed, caplog):
-    """Over retries, hedges, deadlines, cancellations and cuts: no observer fails, and all that began has ended."""
+async def test_metrics_and_spans_agree_under_random_call_failures(seed, caplog):
     print("seed", seed)
     random, settings = Random(seed), ChannelSettings(backoff=BackoffPolicy(initial=0.001, maximum=0.002))
     caplog.set_level(logging.ERROR)

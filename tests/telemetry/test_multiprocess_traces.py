@@ -1,4 +1,4 @@
-"""A transfer through three processes and an etcd is one trace, whatever happens on its way."""
+"""Traces of a transfer across three processes and etcd."""
 
 import json
 import re
@@ -90,7 +90,7 @@ async def whole(nodes, own, **expected):
 
 
 @pytest.mark.parametrize("anyio_backend", ["trio"])  # four processes of their own are enough for one loop each
-async def test_one_trace(tmp_path, anyio_backend_name):
+async def test_transfer_across_three_processes_forms_one_trace(tmp_path, anyio_backend_name):
     """Two actors on two nodes, a coordinator on a third that Raft has placed, a retry and a detour: one tree."""
     async with bank(anyio_backend_name, tmp_path) as (nodes, leader, source, target):
         own = await transfer(nodes, leader, source, target)
@@ -108,8 +108,7 @@ async def test_one_trace(tmp_path, anyio_backend_name):
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_a_node_that_crashes_amid_it(tmp_path, anyio_backend_name):
-    """A participant is killed before it commits, and comes back: what it recovers is linked, and in the same tree."""
+async def test_participant_recovered_after_a_crash_stays_in_the_same_trace(tmp_path, anyio_backend_name):
     async with bank(anyio_backend_name, tmp_path) as (nodes, leader, source, target):
         async with Channel(nodes.fronts[target], codec=JsonCodec()) as channel:
             await TellerStub(channel).ask("Arm", "before the commit")

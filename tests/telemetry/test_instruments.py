@@ -1,20 +1,18 @@
-"""Where numbers are kept, and how much that may become."""
+"""Metric instruments: buckets, names and the limit on label sets."""
 
 from orbit_net._base.observe.histogram import LATENCIES, SIZES, Histogram
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 from orbit_net.telemetry.registry import Cells
 
 
-def test_a_bucket_has_its_upper_end():
-    """A value counts in the first bucket whose end is not below it, as Prometheus' ``le`` says."""
+def test_histogram_bucket_includes_its_upper_bound():
     spread = Histogram((0, 1, 5))
     for value in (0, 0.5, 1, 1.1, 5, 6, 700):
         spread.record(value)
     assert (spread.counts, spread.total) == ([1, 2, 2, 2], 713.6)
 
 
-def test_cells_are_folded_and_found_again():
-    """Keys with the same labels share a cell."""
+def test_keys_with_the_same_labels_share_a_metric_cell():
     cells = Cells(lambda _: [], 10, lambda key: (key[0].lower(),))
     cells["A",].append(1)
     cells["a",].append(2)
@@ -22,8 +20,7 @@ def test_cells_are_folded_and_found_again():
     assert cells.by_labels == {("a",): [1, 2], ("b",): [3]}
 
 
-def test_others_do_not_decide_how_many_there_are():
-    """A hundred thousand names end in one more cell than there may be, and what was there keeps its own."""
+def test_label_sets_over_the_limit_share_one_overflow_cell():
     cells = Cells(lambda _: [], 3)
     for number in range(100_000):
         cells[f"{number}", "x"].append(number)
@@ -34,8 +31,7 @@ def test_others_do_not_decide_how_many_there_are():
     assert len(cells) <= 3
 
 
-def test_names_at_prometheus():
-    """Units are spelled out at the end, and a counter's samples end in _total."""
+def test_prometheus_names_get_unit_and_total_suffixes():
     assert counter("a.b.started", "{call}", (), "").samples == ("a_b_started_total",)
     assert gauge("a.open", "{connection}", (), "").samples == ("a_open",)
     assert histogram("a.size", "By", (), "").samples == (
@@ -46,7 +42,7 @@ def test_names_at_prometheus():
     assert histogram("a.duration", "s", (), "").family == "a_duration_seconds"
 
 
-def test_the_buckets_are_grpcs():
+def test_histogram_buckets_are_those_of_grfc_a66():
     """gRFC A66 lists them; their ends go up."""
     assert (len(LATENCIES), LATENCIES[:3], LATENCIES[-2:]) == (41, (0, 0.00001, 0.00005), (50, 100))
     assert (0, 1024, 2048, 4096, *(1024 * 4**power for power in range(2, 12))) == SIZES
