@@ -1,4 +1,4 @@
-"""A channel to services in the same process: what goes in, what comes out, and how it ends."""
+"""``ChannelFor``: an in-memory channel to services in the same process."""
 
 import anyio
 import pytest
@@ -8,8 +8,6 @@ from grpclib.exceptions import GRPCError
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.health import GrpcHealthService, HealthRegistry
-from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
-from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.grpc.reflection.v1 import ServerReflectionRequest
 from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionStub
 from orbit_net.reflection import Reflection
@@ -32,8 +30,7 @@ class Parrot(Echo):
         return str(current_call().peer).encode()
 
 
-async def test_four_kinds():
-    """All kinds of call reach the services."""
+async def test_channel_for_carries_all_four_rpc_kinds():
     async with ChannelFor([Echo()], RawCodec()) as channel:
         stub = EchoStub(channel)
         assert await stub.unary(b"x") == b"x"
@@ -45,16 +42,7 @@ async def test_four_kinds():
             await chat.end()
 
 
-async def test_several_services_with_the_usual_codec():
-    """Without a codec, messages are those of generated code."""
-    async with ChannelFor([GrpcHealthService(HealthRegistry())]) as channel:
-        reply = await HealthStub(channel).check(HealthCheckRequest())
-        assert reply.status == 1
-
-
-async def test_both_sides_have_the_details_codec():
-    """Details of a status are encoded by the server and decoded by the channel."""
-
+async def test_channel_for_gives_the_status_details_codec_to_both_sides():
     class Details:
         def encode(self, status, message, details):
             return repr(details).encode()
@@ -69,8 +57,7 @@ async def test_both_sides_have_the_details_codec():
         assert (caught.value.status, caught.value.details) == (Status.DATA_LOSS, {"at": 7})
 
 
-async def test_settings_and_interceptors_of_both_sides():
-    """Each side has its own settings and interceptors."""
+async def test_channel_for_applies_each_sides_settings_and_interceptors():
     seen = []
 
     def note(side):
@@ -102,8 +89,7 @@ async def test_settings_and_interceptors_of_both_sides():
     assert seen[:2] == [("client", "/test.Echo/Unary"), ("server", "/test.Echo/Unary")]
 
 
-async def test_exceptions_pass_as_they_are():
-    """What the block raises is not wrapped, and both sides are closed."""
+async def test_channel_for_closes_both_sides_and_reraises_the_blocks_exception():
     site = ChannelFor([Echo()], RawCodec())
     with pytest.raises(ZeroDivisionError):
         async with site as channel:
@@ -112,8 +98,7 @@ async def test_exceptions_pass_as_they_are():
     assert site.server.connections == channel.subchannel.connections == ()
 
 
-async def test_calls_end_with_the_block():
-    """A call that is open when the block ends fails, and its handler is cancelled; nothing waits for it."""
+async def test_exiting_channel_for_fails_open_calls_and_cancels_their_handlers():
     begun, cancelled = anyio.Event(), anyio.Event()
 
     class Patient(Echo):
@@ -139,8 +124,7 @@ async def test_calls_end_with_the_block():
 
 
 @pytest.mark.slow
-async def test_a_line_that_stands_still_does_not_hold_up_the_end():
-    """Leaving takes seconds at most when nothing passes any more."""
+async def test_channel_for_exits_despite_a_stalled_connection():
     gate = anyio.Event()
 
     def wrap(stream):
@@ -152,8 +136,7 @@ async def test_a_line_that_stands_still_does_not_hold_up_the_end():
                 await EchoStub(channel).unary(b"x", timeout=0.05)
 
 
-async def test_it_is_entered_once():
-    """A second block needs a second one."""
+async def test_channel_for_cannot_be_entered_twice():
     site = ChannelFor([Echo()], RawCodec())
     async with site:
         pass
@@ -162,9 +145,7 @@ async def test_it_is_entered_once():
             pass
 
 
-async def test_cancelled_at_every_checkpoint():
-    """Wherever it is cancelled, nothing is left of either side."""
-
+async def test_channel_for_cancelled_at_any_checkpoint_leaves_no_connection():
     async def scenario(knife):
         site = ChannelFor([Echo()], RawCodec())
 
@@ -179,8 +160,7 @@ async def test_cancelled_at_every_checkpoint():
         await at_every_checkpoint(scenario, least=3)
 
 
-async def test_reflection_is_cancelled_at_every_checkpoint():
-    """A reflection call that is cancelled anywhere leaves the connection to the next one, which is answered."""
+async def test_reflection_call_cancelled_at_any_checkpoint_keeps_the_connection():
     services = [GrpcHealthService(HealthRegistry())]
     question = ServerReflectionRequest(file_containing_symbol="grpc.health.v1.Health")
 

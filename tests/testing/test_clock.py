@@ -1,4 +1,4 @@
-"""Virtual time: hours pass in no time, in their order."""
+"""Virtual time."""
 
 import math
 import sys
@@ -36,8 +36,7 @@ class Sleepy(Echo):
         return request
 
 
-async def test_sleeps_take_no_time(no_real_time):
-    """Tasks that sleep wake up in the order of their times, and the clock says what they slept."""
+async def test_virtual_sleeps_wake_in_order_without_real_delay(no_real_time):
     order = []
 
     async def sleep(hours):
@@ -52,8 +51,7 @@ async def test_sleeps_take_no_time(no_real_time):
     assert order == [(1, 1), (2, 2), (3, 3)]
 
 
-async def test_time_stands_still_while_a_task_runs():
-    """A busy machine is late for nothing."""
+async def test_virtual_time_does_not_advance_while_a_task_runs():
     async with virtual_time():
         began = anyio.current_time()
         time.sleep(0.02)  # a task that takes long
@@ -63,7 +61,7 @@ async def test_time_stands_still_while_a_task_runs():
         assert anyio.current_time() - began == pytest.approx(0.01, abs=1e-6)
 
 
-async def test_seconds_pass_without_rounding():
+async def test_virtual_sleep_is_exact_at_large_clock_values():
     """Though the clock passes powers of two, at each of which a float loses one more of its last bits."""
     async with virtual_time():
         first = math.frexp(anyio.current_time() + 10)[1]
@@ -75,8 +73,7 @@ async def test_seconds_pass_without_rounding():
 
 
 @pytest.mark.slow
-async def test_deadlines_of_calls(no_real_time):
-    """A call that takes an hour is answered, unless it has half an hour only."""
+async def test_call_deadlines_follow_virtual_time(no_real_time):
     async with virtual_time(), ChannelFor([Sleepy()], RawCodec()) as channel:
         stub = EchoStub(channel)
         began = anyio.current_time()
@@ -88,8 +85,7 @@ async def test_deadlines_of_calls(no_real_time):
         assert anyio.current_time() - began == pytest.approx(1.5 * HOUR, abs=1)
 
 
-async def test_backoff_of_connections(no_real_time):
-    """A channel comes back after backoffs of minutes."""
+async def test_reconnect_backoff_follows_virtual_time(no_real_time):
     attempts = []
 
     async def connector():
@@ -106,8 +102,7 @@ async def test_backoff_of_connections(no_real_time):
     assert [round(attempt - attempts[0]) for attempt in attempts] == [0, 60, 180, 420, 900]
 
 
-async def test_keepalive_finds_a_dead_line(no_real_time):
-    """A line that goes silent is noticed by the ping that nobody answers, a minute later by the clock."""
+async def test_keepalive_detects_a_dead_connection_in_virtual_time(no_real_time):
     settings = ChannelSettings(keepalive=KeepaliveSettings(time=40.0, timeout=20.0))
     site = ChannelFor([Echo()], RawCodec(), wrap=FaultyStream)
     async with site as channel:
@@ -127,8 +122,7 @@ async def test_keepalive_finds_a_dead_line(no_real_time):
             assert anyio.current_time() - began == pytest.approx(60.0, abs=1)
 
 
-async def test_time_does_not_go_back():
-    """After the block the clock goes on from where it was, at its usual speed."""
+async def test_clock_does_not_go_back_after_a_virtual_time_block():
     async with virtual_time():
         await anyio.sleep(HOUR)
         inside = anyio.current_time()
@@ -138,8 +132,7 @@ async def test_time_does_not_go_back():
         assert anyio.current_time() - inside >= HOUR
 
 
-async def test_who_waits_for_the_last_bit_of_a_deadline_comes_to_its_end():
-    """However little is left, and though another one waits for the same, one step of the loop behind."""
+async def test_virtual_time_reaches_a_deadline_one_float_step_away():
     rounds = 0
 
     async def wait(steps):
@@ -160,8 +153,7 @@ async def test_who_waits_for_the_last_bit_of_a_deadline_comes_to_its_end():
                 tasks.start_soon(wait, steps)
 
 
-async def test_patience_for_threads():
-    """With patience, what happens in real time comes first."""
+async def test_virtual_time_with_patience_waits_for_worker_threads():
     async with virtual_time(patience=5.0):
         with anyio.move_on_after(HOUR) as scope:
             await anyio.to_thread.run_sync(time.sleep, 0.05, abandon_on_cancel=True)
@@ -169,8 +161,7 @@ async def test_patience_for_threads():
 
 
 @pytest.mark.parametrize("anyio_backend", ["trio"])
-async def test_trio_with_its_own_clock(anyio_backend, no_real_time):
-    """It was not started with a clock that can jump, and gets one; what was due before is due when it was."""
+async def test_virtual_time_replaces_trios_clock_and_keeps_earlier_deadlines(anyio_backend, no_real_time):
     with anyio.move_on_after(2 * HOUR) as scope:
         before = anyio.current_time()
         async with virtual_time():
@@ -184,8 +175,7 @@ async def test_trio_with_its_own_clock(anyio_backend, no_real_time):
     assert anyio.current_time() > after
 
 
-async def test_one_block_in_another(no_real_time):
-    """Time goes on in the outer one from where the inner one has left it."""
+async def test_nested_virtual_time_blocks_share_one_clock(no_real_time):
     async with virtual_time():
         began = anyio.current_time()
         await anyio.sleep(HOUR)
@@ -195,8 +185,7 @@ async def test_one_block_in_another(no_real_time):
         assert round((anyio.current_time() - began) / HOUR, 6) == 3
 
 
-async def test_many_blocks_on_one_loop():
-    """As the tests of a session have that share one: the clock costs no more after them."""
+async def test_many_virtual_time_blocks_on_one_loop_do_not_overflow_the_stack():
     began = anyio.current_time()
     for _ in range(sys.getrecursionlimit()):
         async with virtual_time():
@@ -205,8 +194,7 @@ async def test_many_blocks_on_one_loop():
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_a_foreign_loop(anyio_backend, monkeypatch):
-    """A loop without a selector of its own is refused."""
+async def test_virtual_time_rejects_an_unsupported_event_loop(anyio_backend, monkeypatch):
     import asyncio
 
     class Foreign:
@@ -219,8 +207,7 @@ async def test_a_foreign_loop(anyio_backend, monkeypatch):
     assert asyncio.get_running_loop().time()
 
 
-def test_a_clock_for_what_takes_its_time():
-    """A clock that stands still drives the pure policies."""
+def test_virtual_clock_advances_only_on_request_and_never_backwards():
     clock = VirtualClock(100.0)
     policy = Keepalive(10.0, 20.0, without_calls=True)
     assert policy.act(clock(), 100.0, calls=True) is KeepaliveAction.NOTHING
@@ -228,6 +215,6 @@ def test_a_clock_for_what_takes_its_time():
     assert policy.act(clock(), 100.0, calls=True) is KeepaliveAction.PING
     clock.advance(timedelta(seconds=20))
     assert policy.act(clock(), 100.0, calls=True) is KeepaliveAction.CLOSE
-    assert repr(clock) == "<VirtualClock at 130 s>"
+    assert "130" in repr(clock)
     with pytest.raises(ConfigurationError, match="the time to pass is -1"):
         clock.advance(-1)

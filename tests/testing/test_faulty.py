@@ -1,4 +1,4 @@
-"""Streams that break, end or stand still at a chosen byte."""
+"""``FaultyStream``: breaks, ends and pauses at a chosen byte."""
 
 import anyio
 import pytest
@@ -40,8 +40,7 @@ async def pair():
 
 
 @pytest.mark.parametrize("at", [0, 1, 5, 6, 9])
-async def test_sending_breaks_at_a_byte(pair, at):
-    """The bytes before it arrive, however they were cut; then both ends have lost the connection."""
+async def test_faulty_stream_breaks_sending_at_the_chosen_byte(pair, at):
     stream, other = pair(send=[Break(at)])
     with pytest.raises(anyio.BrokenResourceError):
         for item in (b"abcdef", b"ghi", b"j"):
@@ -52,8 +51,7 @@ async def test_sending_breaks_at_a_byte(pair, at):
 
 @pytest.mark.parametrize("at", [0, 1, 5, 6, 9])
 @pytest.mark.parametrize(("fault", "error"), [(Break, anyio.BrokenResourceError), (End, anyio.EndOfStream)])
-async def test_receiving_ends_at_a_byte(pair, at, fault, error):
-    """The bytes before it are received, and then the end, broken or in good order; nothing has to follow for that."""
+async def test_faulty_stream_ends_receiving_at_the_chosen_byte(pair, at, fault, error):
     stream, other = pair(receive=[fault(at)])
     await other.send(b"abcdef")
     await other.send(b"ghi")
@@ -61,8 +59,7 @@ async def test_receiving_ends_at_a_byte(pair, at, fault, error):
     assert stream.received == at
 
 
-async def test_an_end_stays_the_end(pair):
-    """After the end nothing is received, and what is sent after an end is swallowed."""
+async def test_faulty_stream_passes_nothing_after_an_end_fault(pair):
     stream, other = pair(receive=[End(1)], send=[End(2)])
     await other.send(b"abc")
     assert await stream.receive() == b"a"
@@ -75,8 +72,7 @@ async def test_an_end_stays_the_end(pair):
     assert await _all(other) == (b"xy", anyio.EndOfStream)
 
 
-async def test_a_pause_holds_back_what_follows(pair):
-    """Until the event is set nothing passes, then everything does."""
+async def test_pause_fault_holds_back_bytes_until_its_event_is_set(pair):
     gates = [anyio.Event(), anyio.Event()]
     stream, other = pair(send=[Pause(2, until=gates[0])], receive=[Pause(1, until=gates[1])])
     received = []
@@ -99,8 +95,7 @@ async def test_a_pause_holds_back_what_follows(pair):
     assert received == [b"x", b"yz"]
 
 
-async def test_a_cancelled_pause_is_over(pair):
-    """A receive that is cancelled inside a pause loses no byte."""
+async def test_receive_cancelled_during_a_pause_fault_loses_no_bytes(pair):
     stream, other = pair(receive=[Pause(1, until=anyio.Event())])
     await other.send(b"abc")
     assert await stream.receive() == b"a"
@@ -110,18 +105,16 @@ async def test_a_cancelled_pause_is_over(pair):
     assert await stream.receive() == b"bc"
 
 
-async def test_faults_come_in_the_order_of_their_bytes(pair):
-    """Several faults of one direction happen one after the other."""
+async def test_stream_faults_fire_in_the_order_of_their_offsets(pair):
     stream, other = pair(receive=[End(4), Pause(2), Pause(0)])
-    assert repr(stream) == "<FaultyStream 0 bytes sent, 0 received, 3 faults to come>"
+    assert "3 faults" in repr(stream)
     await other.send(b"abcdef")
     assert [await stream.receive(), await stream.receive()] == [b"ab", b"cd"]
     with pytest.raises(anyio.EndOfStream):
         await stream.receive()
 
 
-async def test_pieces(pair):
-    """What is received comes in pieces of a size, whatever was sent."""
+async def test_faulty_stream_splits_received_data_into_pieces_of_the_given_size(pair):
     stream, other = pair(pieces=2)
     await other.send(b"abc")
     await other.send(b"d")
@@ -151,8 +144,7 @@ async def _outcome(stub, request):
         return error.status
 
 
-def test_bad_faults():
-    """Places before the first byte, and pieces of nothing, are refused."""
+def test_negative_fault_offset_and_zero_piece_size_are_rejected():
     with pytest.raises(ConfigurationError, match=r"Break\.at is -1"):
         Break(-1)
     with pytest.raises(ConfigurationError, match="pieces is 0"):

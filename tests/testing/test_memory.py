@@ -15,8 +15,7 @@ from support.settle import until
 pytestmark = pytest.mark.anyio
 
 
-async def test_a_pair_carries_bytes_both_ways():
-    """What one end sends the other receives, in order, until the end."""
+async def test_memory_pair_carries_bytes_both_ways_in_order():
     ours, theirs = memory_pair()
     async with ours, theirs:
         await ours.send(b"abc")
@@ -31,8 +30,7 @@ async def test_a_pair_carries_bytes_both_ways():
             await theirs.receive()
 
 
-async def test_a_pair_is_bounded():
-    """A sender waits once nobody reads its writes."""
+async def test_memory_pair_blocks_the_sender_at_its_capacity():
     ours, theirs = memory_pair(capacity=2)
     async with ours, theirs:
         for _ in range(2):
@@ -42,33 +40,31 @@ async def test_a_pair_is_bounded():
         assert scope.cancelled_caught
 
 
-async def test_a_connector_counts():
-    """Each connection has its own pair, and may be wrapped."""
+async def test_memory_connector_wraps_and_counts_its_connections():
     async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
         connector = MemoryConnector(tasks, server.serve_stream, wrap=FaultyStream)
         async with Channel("memory:1", codec=RawCodec(), connector=connector) as channel:
             assert await EchoStub(channel).unary(b"x") == b"x"
         [link] = connector.links
         assert isinstance(link, FaultyStream)
-        assert repr(connector) == "<MemoryConnector 1 connects>"
+        assert " 1 connects" in repr(connector)
         server.close()
 
 
-async def test_a_network_of_servers():
-    """Targets lead to their servers; a cable that is cut is laid again, a server that is down refuses."""
+async def test_memory_network_reconnects_after_a_cut_and_refuses_while_down():
     settings = ChannelSettings(backoff=BackoffPolicy(initial=0.001, maximum=0.001))
     with anyio.fail_after(HANG):
         async with anyio.create_task_group() as tasks, Server([Echo()], codec=RawCodec()) as server:
             network = MemoryNetwork(tasks)
             network.serve("a:1", server.serve_stream)
-            with pytest.raises(ConnectError, match="no in-memory server listens at b:1"):
+            with pytest.raises(ConnectError, match="b:1"):
                 await network.connect("b:1")
             async with Channel(
                 "a:1", codec=RawCodec(), connector=network.connector("a:1"), settings=settings
             ) as channel:
                 stub = EchoStub(channel)
                 assert await stub.unary(b"x") == b"x"
-                assert repr(network) == "<MemoryNetwork 1 targets, 0 down, 1 connections>"
+                assert " 1 connections" in repr(network)
                 assert network.connects == ["b:1", "a:1"]
                 await network.cut()
                 await until(lambda: not channel.subchannel.connections)

@@ -1,4 +1,4 @@
-"""What the fixtures for pytest do, whoever runs the tests; ``test_runners.py`` has them run."""
+"""What the fixtures for pytest do, whoever runs the tests; ``test_plugin.py`` has them run."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""Every life in a fixture, whoever runs the tests; ``test_runners.py`` has them run."""
+"""Every life in a fixture, whoever runs the tests; ``test_plugin.py`` has them run."""
 
 import anyio
 import pytest

@@ -1,16 +1,20 @@
-"""The plugin for pytest costs a run nothing that does not use it."""
+"""The pytest plugin: its import cost, and its fixtures under each async test runner."""
 
 import os
+import shutil
 import subprocess
 import sys
 import tomllib
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from support.lives import LIVES
 from support.patience import HANG
+from support.pytest_run import RUNNERS, passed
 
-pytestmark = [pytest.mark.once, pytest.mark.slow]
+pytestmark = pytest.mark.once
 
 PYPROJECT = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text("utf-8"))
 
@@ -58,8 +62,8 @@ def run(tmp_path):
     return run
 
 
-def test_it_loads_next_to_nothing(run):
-    """Neither an event loop nor the rest of the package; and pytest does not rewrite that when it is loaded later."""
+@pytest.mark.slow
+def test_pytest_plugin_imports_neither_anyio_nor_the_rpc_code(run):
     printed = run()
     [before] = [line for line in printed.splitlines() if line.startswith("before:")]
     assert set(before.split()[1:]) == {
@@ -75,7 +79,21 @@ def test_it_loads_next_to_nothing(run):
     assert "loader: SourceFileLoader" in printed
 
 
-def test_its_fixtures_are_there(run):
-    """Whoever has orbit_net installed has them, unless he leaves them out."""
+@pytest.mark.slow
+def test_pytest_plugin_provides_its_fixtures_unless_disabled(run):
     assert "channel_for" in run("--fixtures")
     assert "channel_for" not in run("--fixtures", "-pno:orbit_net")
+
+
+PROGRAMS = ("lives_in_fixtures.py", "fixtures_of_the_plugin.py")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RUNNERS)
+def test_resources_and_plugin_fixtures_work_under_each_async_test_runner(name, tmp_path):
+    plugin = RUNNERS[name][0]
+    if find_spec("anyio" if plugin == "anyio" else f"pytest_{plugin}") is None:
+        pytest.skip(f"no pytest-{plugin} here")
+    for program in PROGRAMS:
+        shutil.copy(Path(__file__).with_name(program), tmp_path / f"test_{program}")
+    assert passed(tmp_path, RUNNERS[name]) >= 2 * len(LIVES) + 8
