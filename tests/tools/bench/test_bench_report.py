@@ -50,8 +50,7 @@ def _report(without: tuple[str, ...] = ()) -> Report:
     )
 
 
-def test_cell_is_the_median_of_its_rounds() -> None:
-    """One slow round does not move a figure."""
+def test_benchmark_result_is_the_median_of_its_rounds() -> None:
     cell = _report().cells()[0]
     assert (cell.workload, cell.peer) == ("unary", "orbit_net/asyncio")
     assert cell.cpu_us == {"client": 20.0, "server": 25.0}
@@ -65,8 +64,7 @@ def test_ratio_is_ours_divided_by_theirs() -> None:
     )
 
 
-def test_document_survives_json() -> None:
-    """The JSON document holds every sample and is plain values throughout."""
+def test_benchmark_report_round_trips_through_json() -> None:
     document = _report().document()
     assert json.loads(json.dumps(document)) == document
     assert len(document["samples"]) == 3 * len(document["cells"]) == 3 * CELLS
@@ -114,15 +112,13 @@ def test_report_without_a_peer_has_no_ratio_to_it() -> None:
     ElementTree.fromstring(svg(report))
 
 
-def test_report_without_a_subject_has_no_ratio_table() -> None:
-    """With only the peers measured there is one table, and the picture has no factors."""
+def test_benchmark_report_without_orbit_net_has_no_ratios() -> None:
     report = _report(without=("orbit_net/asyncio", "orbit_net/trio"))
     assert markdown(report).count("| --- |") == 1
     assert len([text for text in ElementTree.fromstring(svg(report)).itertext() if text.endswith(" ×")]) == 0
 
 
-def test_picture_has_a_bar_for_each_figure() -> None:
-    """A bar a cell and side, as long as its figure, with the figure beside it; names are escaped."""
+def test_benchmark_chart_has_a_proportional_bar_for_each_figure() -> None:
     root = ElementTree.fromstring(svg(_report()))
     space = {"svg": "http://www.w3.org/2000/svg"}
     bars = [bar for bar in root.findall("svg:rect", space) if bar.get("class") != "card"]
@@ -135,8 +131,7 @@ def test_picture_has_a_bar_for_each_figure() -> None:
     assert any("A <fast> & small CPU" in text for text in texts)
 
 
-def test_picture_stays_inside_its_frame() -> None:
-    """No bar reaches the room that is kept for the figures."""
+def test_benchmark_chart_bars_leave_space_for_their_labels() -> None:
     root = ElementTree.fromstring(svg(_report()))
     bars = root.findall("{http://www.w3.org/2000/svg}rect")[1:]
     assert max(float(bar.get("x", "")) + float(bar.get("width", "")) for bar in bars) < 880 - 100

@@ -1,4 +1,4 @@
-"""The rows of the scale bench do what they say, with few; what they measure is read, not tested."""
+"""Smoke tests of the scale benchmarks and the profiler."""
 
 import pytest
 from benchmarks import growth
@@ -13,21 +13,18 @@ pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.measure.__name__)
-async def test_a_row(row, monkeypatch):
-    """It makes its calls and has a cost."""
+async def test_each_scale_benchmark_measures_a_positive_cost(row, monkeypatch):
     monkeypatch.setattr(growth, "_CALLS", 20)
     assert await row.measure(3) > 0
 
 
-def test_two_server_processes():
-    """Both are called, and what they spend is found."""
+def test_benchmark_of_two_server_processes_measures_rate_and_cpu_cost():
     rate, cost = measure(2, "asyncio")
     assert rate > 0
     assert 0 < cost < 0.1
 
 
-def test_parts():
-    """Code is counted for the part of the whole that it belongs to."""
+def test_profiler_takes_samples_and_attributes_files_to_their_package():
     with Sampler() as sampler:
         for _ in range(200):
             sum(range(100_000))

@@ -1,4 +1,4 @@
-"""Durations in little memory: what is kept of them is right to half a percent."""
+"""The latency histogram, which is accurate to half a percent."""
 
 from random import Random
 
@@ -26,21 +26,18 @@ def test_quantiles_are_right_to_half_a_percent(seed):
         assert found == pytest.approx(exact[int(share * 4_999)], rel=0.00501)
 
 
-def test_the_ends_and_the_mean_are_exact():
-    """They are not made of buckets."""
+def test_minimum_maximum_and_mean_latency_are_exact():
     found = latencies_of([0.25, 0.5, 3.0])
     assert (found.shortest, found.longest, found.average, found.count) == (0.25, 3.0, 1.25, 3)
     assert found.quantiles([0.0, 1.0]) == [pytest.approx(0.25, rel=0.005), pytest.approx(3.0, rel=0.005)]
     assert all(0.25 <= seconds <= 3.0 for seconds in found.quantiles(SHARES))
 
 
-def test_nothing_has_no_quantiles():
-    """And no bars, and a mean that can be printed."""
+def test_empty_latency_histogram_has_no_quantiles_or_bars():
     assert (Latencies().quantiles(SHARES), Latencies().bars(10), Latencies().average) == ([], [], 0.0)
 
 
-def test_others_can_be_added():
-    """The sum of two is that of all their durations."""
+def test_merged_latency_histograms_equal_one_of_all_durations():
     chance = Random(7)
     first, second = ([chance.expovariate(100) for _ in range(500)] for _ in range(2))
     both = latencies_of(first)
@@ -50,8 +47,7 @@ def test_others_can_be_added():
 
 
 @pytest.mark.parametrize("most", [1, 3, 10, 1_000])
-def test_bars_hold_every_duration_once(most):
-    """Each has those up to its limit and above the limit before."""
+def test_histogram_bars_count_every_duration_once(most):
     chance = Random(most)
     durations = [chance.lognormvariate(-6, 1) for _ in range(2_000)]
     bars = latencies_of(durations).bars(most)
@@ -63,15 +59,13 @@ def test_bars_hold_every_duration_once(most):
     assert bars[-1].limit == max(durations)
 
 
-def test_one_slow_call_hides_nothing():
-    """Bars of equal width would put all others into one."""
+def test_one_outlier_does_not_collapse_the_histogram_into_one_bar():
     chance = Random(1)
     bars = latencies_of([*(chance.uniform(0.001, 0.005) for _ in range(1_000)), 10.0]).bars(12)
     assert sum(bar.count > 20 for bar in bars) >= 2
 
 
-def test_memory_does_not_grow_with_the_calls():
-    """From nothing to an hour there are some 2,200 lengths."""
+def test_latency_histogram_has_a_bounded_number_of_buckets():
     found = latencies_of([0.0, *(1e-7 * 1.001**power for power in range(24_500))])
     assert found.longest > 3_600
     assert len(found._buckets) < 2_300

@@ -66,23 +66,20 @@ async def called(cardinality, messages, *, calls=1, **options):
 
 
 @pytest.mark.parametrize("cardinality", PATHS)
-async def test_all_four_kinds(cardinality):
-    """One message in turn where a call has one, else all of them in each call."""
+async def test_benchmark_call_rotates_single_requests_and_streams_all_of_them(cardinality):
     diary = await called(cardinality, [b"1", b"2"], calls=3)
     one = [[b"1"], [b"2"], [b"1"]]
     assert diary.calls == ([[b"1", b"2"]] * 3 if cardinality.value[0] else one)
 
 
-async def test_a_stream_may_have_no_message():
-    """A unary call may not."""
+async def test_benchmark_allows_no_requests_only_for_client_streams():
     assert (await called(Cardinality.STREAM_UNARY, [])).calls == [[]]
     with pytest.raises(ConfigurationError, match=r"/test\.Echo/Unary needs one request"):
         await called(Cardinality.UNARY_UNARY, [])
 
 
 @pytest.mark.parametrize("cardinality", [Cardinality.STREAM_UNARY, Cardinality.STREAM_STREAM])
-async def test_how_long_a_stream_of_requests_is(cardinality):
-    """By number, or by time; the messages are repeated, or cut."""
+async def test_benchmark_request_stream_is_limited_by_count_or_duration(cardinality):
     for limits, expected in [
         (StreamLimits(messages=5), [b"1", b"2", b"1", b"2", b"1"]),
         (StreamLimits(messages=1), [b"1"]),
@@ -91,16 +88,14 @@ async def test_how_long_a_stream_of_requests_is(cardinality):
         assert (await called(cardinality, [b"1", b"2"], limits=limits)).calls == [expected]
 
 
-async def test_how_long_a_stream_of_replies_is():
-    """It is left early, which is no error."""
+async def test_benchmark_response_stream_is_limited_by_count_or_duration():
     one = Cardinality.UNARY_STREAM
     assert (await called(one, [b"7"])).replies == 7
     assert 3 <= (await called(one, [b"1000"], limits=StreamLimits(messages=3))).replies <= 4
     assert 3 <= (await called(one, [b"1000"], limits=StreamLimits(duration=0.25))).replies <= 4
 
 
-async def test_what_a_call_fails_with():
-    """It is raised, for the run to count."""
+async def test_benchmark_call_raises_its_rpc_error():
     with pytest.raises(RpcError, match="bad"):
         await called(Cardinality.UNARY_UNARY, [b"bad"])
     with pytest.raises(RpcError) as caught:
@@ -108,14 +103,12 @@ async def test_what_a_call_fails_with():
     assert caught.value.status is Status.DEADLINE_EXCEEDED
 
 
-async def test_metadata_is_sent():
-    """With each call."""
+async def test_benchmark_call_sends_its_metadata():
     diary = await called(Cardinality.UNARY_UNARY, [b"1"], metadata={"x-user": "ada"})
     assert diary.metadata["x-user"] == "ada"
 
 
-async def test_callers_share_the_connections():
-    """The next caller takes the next one."""
+async def test_benchmark_callers_are_spread_round_robin_over_the_channels():
     first, second = Diary(), Diary()
     async with (
         ChannelFor([first], codec=RawCodec()) as one,

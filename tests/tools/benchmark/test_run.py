@@ -1,11 +1,11 @@
-"""Runs of a benchmark in virtual time, against servers that are as slow as a test says."""
+"""Load settings, and load runs in virtual time."""
 
 import anyio
 import pytest
 
 from orbit_net._base.aio.backend import clock
 from orbit_net.benchmark import LoadSettings, Run
-from orbit_net.errors import RpcError
+from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 
@@ -21,8 +21,7 @@ def taking(seconds):
     return call
 
 
-async def test_a_closed_loop_asks_when_it_has_the_answer():
-    """Four callers whose calls take 0.1 s make forty in a second."""
+async def test_closed_loop_load_sends_the_next_call_after_each_response():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=4, duration=0.95), taking(0.1))
         await run.run()
@@ -32,8 +31,7 @@ async def test_a_closed_loop_asks_when_it_has_the_answer():
     assert (latencies.shortest, latencies.longest) == (pytest.approx(0.1), pytest.approx(0.1))
 
 
-async def test_each_call_has_a_number_of_its_own():
-    """There are as many as were asked for, and no more callers than calls."""
+async def test_load_run_numbers_its_calls_and_starts_no_more_callers_than_calls():
     calls = []
 
     async def call(caller, number):
@@ -48,8 +46,7 @@ async def test_each_call_has_a_number_of_its_own():
     assert sorted(calls[7:]) == [(0, 0), (1, 1)]
 
 
-async def test_an_open_loop_keeps_its_rate():
-    """However fast the server is."""
+async def test_open_loop_load_keeps_its_rate():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=5, total=100, rate=50), taking(0.001))
         await run.run()
@@ -70,11 +67,8 @@ def standing_still(begin, end):
     return call
 
 
-async def test_a_server_that_stands_still_is_not_flattered():
-    """A second of silence is a second for those who came at its begin, and half of one for those in its middle.
-
-    The callers were all waiting, so they could not ask; counted from when they ask, ten calls would have been slow.
-    """
+async def test_open_loop_latency_includes_queueing_during_a_server_stall():
+    """Latency counts from when a call was due, which avoids coordinated omission."""
     async with virtual_time():
         run = Run(LoadSettings(concurrency=10, duration=3, rate=100), standing_still(1.0, 2.0))
         await run.run()
@@ -88,16 +82,14 @@ async def test_a_server_that_stands_still_is_not_flattered():
 
 
 @pytest.mark.slow
-async def test_a_closed_loop_says_less_about_it():
-    """What the open one is for: the same server, and hardly one call in a hundred is slow."""
+async def test_closed_loop_p99_hides_a_server_stall():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=10, duration=3), standing_still(1.0, 2.0))
         await run.run()
     assert run.results.latencies[Status.OK].quantiles([0.99])[0] < 0.02
 
 
-async def test_what_was_never_asked_is_told():
-    """A server that answers no more leaves calls that were due and had no caller."""
+async def test_load_run_counts_due_calls_that_were_never_made():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=10, duration=2, rate=100), standing_still(1.0, 5.0))
         await run.run()
@@ -106,8 +98,7 @@ async def test_what_was_never_asked_is_told():
     assert run.elapsed == pytest.approx(5.0)
 
 
-async def test_a_run_that_is_ended_keeps_what_it_has():
-    """The calls under way are told, with how long they are."""
+async def test_cancelled_load_run_keeps_results_and_ages_of_calls_in_flight():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=10, duration=60, rate=100), standing_still(1.0, 50.0))
         with anyio.move_on_after(2.0):
@@ -119,8 +110,7 @@ async def test_a_run_that_is_ended_keeps_what_it_has():
     assert run.never_made == pytest.approx(90, abs=1)
 
 
-async def test_idle_callers_have_left_nothing_out():
-    """A call whose time has not come is not missing when the run is ended."""
+async def test_cancelled_load_run_does_not_count_future_calls_as_missed():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=10, rate=3, total=100), taking(0.01))
         with anyio.move_on_after(1.5):
@@ -151,9 +141,7 @@ async def test_errors_are_counted_by_status_and_text():
     assert results.latencies_of(errors=True).count == 400
 
 
-async def test_calls_that_fail_at_once_leave_others_their_turns():
-    """Without a connection nothing waits, and still the run can be ended."""
-
+async def test_load_run_yields_to_other_tasks_when_calls_fail_immediately():
     async def call(caller, number):
         raise RpcError(Status.UNAVAILABLE, "no connection")
 
@@ -167,9 +155,7 @@ async def test_calls_that_fail_at_once_leave_others_their_turns():
     assert run.results.count < 1_000
 
 
-async def test_what_is_no_answer_ends_the_run():
-    """A mistake of the program comes out as itself."""
-
+async def test_exception_other_than_an_rpc_error_ends_the_load_run():
     async def call(caller, number):
         raise ZeroDivisionError(str(number))
 
@@ -177,8 +163,7 @@ async def test_what_is_no_answer_ends_the_run():
         await Run(LoadSettings(concurrency=2), call).run()
 
 
-async def test_the_course_of_a_run():
-    """The parts of the timeline double when the run becomes long, and lose nothing."""
+async def test_timeline_of_a_long_run_widens_its_buckets_and_loses_no_call():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=1, total=500), taking(1.0))
         await run.run()
@@ -188,3 +173,32 @@ async def test_the_course_of_a_run():
     assert sum(part.calls for part in timeline.parts) == 500
     assert {part.calls for part in timeline.parts[1:-1]} <= {6, 7}
     assert all(part.longest == pytest.approx(1.0) for part in timeline.parts)
+
+
+def test_load_defaults_to_200_calls_unless_a_duration_is_given():
+    assert LoadSettings().most == 200
+    assert LoadSettings(duration=1.0).most == float("inf")
+    assert LoadSettings(duration=1.0, total=5).most == 5
+
+
+@pytest.mark.parametrize("rate", [0.3, 1, 3, 7, 10, 49.9, 1_000])
+@pytest.mark.parametrize("elapsed", [0.0, 0.1, 0.3, 1 / 3, 0.7, 1.0, 2.9])
+def test_count_of_due_calls_agrees_with_each_calls_due_time(rate, elapsed):
+    load = LoadSettings(rate=rate, total=5_000)
+    assert load.due_before(elapsed) == sum(load.due_at(call) < elapsed for call in range(5_000))
+
+
+def test_due_calls_are_capped_by_total_and_duration():
+    assert LoadSettings(rate=100, total=30).due_before(10) == 30
+    assert LoadSettings(rate=100, duration=0.5).due_before(10) == 50
+    assert LoadSettings(duration=0.5).due_before(10) == 0
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"concurrency": 0}, {"total": 0}, {"duration": 0}, {"duration": -1}, {"rate": 0}, {"rate": float("nan")}],
+)
+def test_invalid_load_setting_is_rejected_with_its_field_name(options):
+    [name] = options
+    with pytest.raises(ConfigurationError, match=f"LoadSettings.{name} is "):
+        LoadSettings(**options)

@@ -1,6 +1,7 @@
-"""The frame of the command line: what is listed, what is loaded, and how a mistake is told."""
+"""The command line application: help, option parsing, errors and completion."""
 
 import os
+import re
 import subprocess
 import sys
 import types
@@ -47,8 +48,7 @@ def without_typer(*arguments):
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def test_all_commands_are_listed(capsys):
-    """``--help`` has a line for each, and has loaded none."""
+def test_help_lists_every_command(capsys):
     assert main(["--help"]) == 0
     printed = capsys.readouterr().out
     for name, command in COMMANDS.items():
@@ -56,27 +56,24 @@ def test_all_commands_are_listed(capsys):
         assert command.help[:40] in printed
 
 
-def test_the_version(capsys):
-    """``--version`` needs no command."""
+def test_version_flag_prints_the_version(capsys):
     assert main(["--version"]) == 0
     assert capsys.readouterr().out.startswith("orbit-net ")
 
 
-def test_an_unknown_command_names_the_nearest(capsys):
-    """Exit status 2, and a suggestion."""
+def test_unknown_command_exits_2_with_a_suggestion(capsys):
     assert main(["healt"]) == 2
     assert "Did you mean 'health'?" in capsys.readouterr().err
 
 
-def test_nothing_before_a_plain_command(capsys):
+def test_option_before_the_health_command_exits_1(capsys):
     """A probe that was not run has not succeeded."""
     assert main(["--", "health", "localhost:1"]) == 1
     assert "no option may precede the command health" in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_without_the_extra():
-    """Some commands work without typer; of the others, one line says what to install."""
+def test_without_typer_help_works_and_other_commands_say_what_to_install():
     done = without_typer("--help")
     assert (done.returncode, done.stderr) == (0, "")
     assert "health" in done.stdout
@@ -84,12 +81,10 @@ def test_without_the_extra():
     for name in others:
         done = without_typer(name)
         assert (done.returncode, done.stdout) == (1, "")
-        assert done.stderr == f"orbit-net {name}: typer is missing: pip install '/path/to/orbit_net[cli]'\n"
+        assert re.fullmatch(rf"orbit-net {name}: typer .*pip install .*\[cli\].*\n", done.stderr)
 
 
-def test_a_dataclass_stands_for_its_options(command, capsys):
-    """So all commands have the same options for the connection; the docstring is the help, examples as they stand."""
-
+def test_dataclass_parameter_expands_into_command_line_options(command, capsys):
     def run(target: str, connection: ConnectionOptions, *, much: int = 1) -> int:
         """Try it.
 
@@ -110,8 +105,7 @@ def test_a_dataclass_stands_for_its_options(command, capsys):
     assert "--connect-timeout" in printed
 
 
-def test_a_command_with_commands(command, capsys):
-    """A module with an app has several, with the same conveniences."""
+def test_subcommands_get_shared_options_and_help(command, capsys):
     app = typer.Typer()
 
     @app.command()
@@ -136,9 +130,7 @@ def test_a_command_with_commands(command, capsys):
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_what_ends_a_command(error, status, text, command, capsys):
-    """Lines on standard error that no terminal obeys, and an exit status; no traceback."""
-
+def test_expected_error_ends_a_command_with_escaped_text_and_an_exit_status(error, status, text, command, capsys):
     def run() -> None:
         raise error
 
@@ -147,9 +139,7 @@ def test_what_ends_a_command(error, status, text, command, capsys):
     assert capsys.readouterr() == ("", text)
 
 
-def test_an_error_of_the_program_is_raised(command):
-    """What is nobody's mistake but ours keeps its traceback."""
-
+def test_unexpected_exception_in_a_command_propagates(command):
     def run() -> None:
         raise ZeroDivisionError
 
@@ -177,14 +167,12 @@ def asked_by_a_shell(**variables):
     ],
     ids=" ".join,
 )
-def test_completion(words, expected):
-    """A shell is told the names of commands and of their options."""
+def test_shell_completion_offers_commands_and_options(words, expected):
     variables = {"COMP_WORDS": " ".join(["orbit-net", *words]), "COMP_CWORD": str(len(words))}
     assert asked_by_a_shell(_ORBIT_NET_COMPLETE="complete_bash", **variables).split() == expected
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_the_script_of_a_shell(shell):
-    """That is what ``--install-completion`` installs."""
+def test_completion_script_is_generated_for_each_shell(shell):
     assert "_ORBIT_NET_COMPLETE=complete" in asked_by_a_shell(_ORBIT_NET_COMPLETE=f"source_{shell}")

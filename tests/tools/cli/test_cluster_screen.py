@@ -1,4 +1,4 @@
-"""Reports in, screens out: no terminal, no server, no clock."""
+"""Rendering and key handling of ``orbit-net top``, without a terminal or server."""
 
 import io
 import json
@@ -8,6 +8,7 @@ import pytest
 from rich.console import Console
 
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
+from orbit_net._tools.cli.cluster.keyboard import keys_in
 from orbit_net._tools.cli.cluster.node_list import NodeList
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.overview import overview
@@ -50,16 +51,14 @@ def cells(census, node, **options):
     }
 
 
-def test_a_cluster_that_is_well():
-    """Who leads, and a line for each node."""
+def test_healthy_cluster_screen_shows_the_leader_and_a_row_per_node():
     lines = shown(cluster(report("node-2", uptime=12.0, calls=500, errors=10)))
     assert lines[0] == "3 nodes  ·  leader node-1 in term 4"
     assert [line.split()[0] for line in lines[1:5]] == ["NODE▲", "node-1", "node-2", "node-3"]
     assert "TROUBLE" not in lines
 
 
-def test_the_numbers_of_a_node():
-    """Rates from its two reports, and how far it is behind, which its leader knows."""
+def test_node_row_shows_rates_latencies_and_replication_lag():
     census = cluster(report("node-2", uptime=12.0, calls=500, errors=10))
     assert cells(census, "node-2") == {
         "NODE": "node-2",
@@ -81,8 +80,7 @@ def test_the_numbers_of_a_node():
     assert cells(census, "node-1")["BEHIND"] == "0"
 
 
-def test_a_node_that_has_just_begun():
-    """All that it counts is nothing yet, which is not the same as not known."""
+def test_newly_started_node_shows_zeros_and_no_leader():
     nothing = {name: [] for name in ("methods", "actors", "links", "members")}
     fresh = report("node-1", raft=RaftReport(), transactions=TransactionReport(), **nothing)
     census = NodeList(TARGETS[:1], 0.0)
@@ -95,8 +93,7 @@ def test_a_node_that_has_just_begun():
     assert shown(census)[0] == "1 node"
 
 
-def test_a_leader_of_the_past_is_not_believed():
-    """It was cut off, and the others have elected another one."""
+def test_cluster_heading_ignores_a_leader_of_an_older_term():
     old = RaftReport(role="leader", term=3, leader="node-2")
     assert shown(cluster(report("node-2", uptime=12.0, raft=old)))[0] == "3 nodes  ·  leader node-1 in term 4"
     silent = cluster()
@@ -107,8 +104,7 @@ def test_a_leader_of_the_past_is_not_believed():
     assert shown(cluster(first={"raft": None}))[0] == "3 nodes"
 
 
-def test_what_is_wrong_is_said():
-    """Since when a node does not answer and why, why one is not ready, and what is in doubt."""
+def test_trouble_table_lists_unresponsive_unready_and_in_doubt_nodes():
     doubt = TransactionReport(in_doubt=2, oldest_in_doubt=75.0)
     census = cluster(report("node-3", uptime=12.0, not_ready=["no leader is known"], transactions=doubt))
     census.miss(TARGETS[1], "connection refused", 100.0)
@@ -122,8 +118,7 @@ def test_what_is_wrong_is_said():
     ]
 
 
-def test_a_node_that_was_never_heard():
-    """How long it has been silent is not known, but for how long it was asked."""
+def test_node_that_never_responded_shows_the_time_since_polling_started():
     census = NodeList(TARGETS[:1], 10.0)
     census.miss(TARGETS[0], "refused", 11.0)
     assert shown(census, now=15.0)[-1].endswith("no answer since polling started 5 s ago: refused")
@@ -132,15 +127,13 @@ def test_a_node_that_was_never_heard():
     )
 
 
-def test_actors_are_those_of_all_nodes():
-    """By type."""
+def test_actor_table_sums_all_nodes_by_type():
     later = [report(f"node-{number}", uptime=12.0, calls=200) for number in (1, 2, 3)]
     lines = shown(cluster(*later))
     assert lines[lines.index("ACTORS") + 2].split() == ["Account", "15", "3", "300", "0"]
 
 
-def test_rows_are_sorted():
-    """Numbers from the greatest, names from A; what is not known comes last either way."""
+def test_node_rows_sort_by_column_with_unknown_values_last():
     census = cluster(
         report("node-2", uptime=12.0, calls=500),
         report("node-3", uptime=12.0, calls=900),
@@ -160,8 +153,7 @@ def test_rows_are_sorted():
 EVIL = "\x1b[2J\x9b31m[bold red]x[/]\r\n\u202e"
 
 
-def test_nothing_that_a_node_says_acts_on_the_terminal():
-    """Neither control sequences nor the markup of rich, wherever they stand."""
+def test_screens_escape_control_sequences_and_markup_in_node_reports():
     fields = dict.fromkeys(("namespace", "version"), EVIL) | {"not_ready": [EVIL]}
     evil = report(EVIL, **fields, address=TARGETS[0], leader=EVIL, nodes=[EVIL])
     evil.links[:] = [replace(report().links[0], target=EVIL, state=EVIL, breaker=EVIL)]
@@ -185,8 +177,7 @@ def test_nothing_that_a_node_says_acts_on_the_terminal():
         assert all(letter == "\n" or letter.isprintable() for letter in printed)
 
 
-def test_the_screen_of_a_node():
-    """All that it reports, its followers included."""
+def test_node_screen_shows_raft_links_methods_actors_and_members():
     census = cluster(report("node-1", uptime=12.0, calls=500))
     lines = text_of(node_screen(census.find(TARGETS[0]), 3.0))
     text = "\n".join(" ".join(line.split()) for line in lines)
@@ -205,8 +196,7 @@ def test_the_screen_of_a_node():
         assert expected in text.splitlines()
 
 
-def test_a_node_that_is_silent_has_its_last_report():
-    """With a word that it is old."""
+def test_unresponsive_node_screen_shows_its_last_report_and_its_age():
     census = cluster()
     census.miss(TARGETS[1], "refused", 2.0)
     lines = text_of(node_screen(census.find(TARGETS[1]), 61.0))
@@ -215,8 +205,7 @@ def test_a_node_that_is_silent_has_its_last_report():
 
 
 @pytest.mark.parametrize("width", [20, 40, 80, 100, 130])
-def test_narrow_terminals(width):
-    """Lines are never wider than the screen; what matters most stays, names and numbers whole where there is room."""
+def test_table_lines_fit_narrow_terminals(width):
     census = cluster(report("node-2", uptime=12.0, calls=500))
     lines = text_of(cluster_screen(overview(census, 3.0)), width)[1:]
     assert max(map(len, lines)) <= width
@@ -232,8 +221,7 @@ def painted(picture, width=130, height=12):
     return file.getvalue().split("\n")
 
 
-def test_a_picture_fills_the_terminal():
-    """No more and no less, the keys at its end."""
+def test_screen_fills_the_terminal_height_with_the_key_help_last():
     screen = cluster_screen(overview(cluster(), 3.0))
     for height in (3, 6, 12, 60):
         lines = painted(Picture(screen, "the keys"), height=height)
@@ -241,24 +229,21 @@ def test_a_picture_fills_the_terminal():
         assert lines[-1].startswith("the keys")
 
 
-def test_the_chosen_row_is_on_the_screen():
-    """However many nodes there are."""
+def test_selected_row_is_scrolled_into_view():
     targets = [f"10.0.1.{number}:1" for number in range(100)]
     screen = cluster_screen(overview(NodeList(targets, 0.0), 3.0))
     for target in (targets[0], targets[50], targets[99]):
         assert any(target in line for line in painted(Picture(screen, "", chosen=target)))
 
 
-def test_lines_end_where_they_end():
-    """Whoever has gone beyond the last line is told where he is, so that the next key up moves something."""
+def test_scrolling_is_clamped_at_the_last_line():
     picture = Picture(node_screen(cluster().find(TARGETS[0]), 3.0), "", first=1_000)
     lines = painted(picture, height=10)
     assert 10 < picture.first < 100
     assert any("node-3" in line for line in lines)
 
 
-def test_keys_choose_and_look_into():
-    """The chosen node stays chosen when the order changes."""
+def test_keys_select_open_scroll_and_leave_a_node():
     view = View()
     for key, chosen in [("down", "a"), ("down", "b"), ("j", "c"), ("down", "c"), ("up", "b"), ("page up", "a")]:
         view = view.press(key, ["a", "b", "c"])
@@ -272,8 +257,22 @@ def test_keys_choose_and_look_into():
     assert view.press("q", []).is_over
 
 
-def test_keys_without_a_row():
-    """Before any node is known, and for keys that mean nothing."""
+def test_keys_are_harmless_without_rows_and_select_a_row_if_none_is():
     assert View().press("down", []) == View().press("enter", []) == View().press("x", ["a"]) == View()
     assert View().press("up", ["a", "b"]).chosen == "b"
     assert View().press("enter", ["a", "b"]).inside == "a"
+
+
+@pytest.mark.parametrize(
+    ("data", "keys"),
+    [
+        (b"q", ["q"]),
+        (b"\x1b[A\x1bOBj\r", ["up", "down", "j", "enter"]),
+        (b"\x1b", ["escape"]),
+        (b"\x1b[6~\x1b[15~\x1b[1;5Cx", ["page down", "x"]),
+        ("ü\x01\x00".encode(), []),
+        (b"", []),
+    ],
+)
+def test_terminal_bytes_decode_to_key_names_and_unknown_ones_are_dropped(data, keys):
+    assert keys_in(data) == keys

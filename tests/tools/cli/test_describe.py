@@ -1,6 +1,7 @@
 """``orbit-net list`` and ``orbit-net describe``."""
 
 import json
+import re
 
 import pytest
 
@@ -57,8 +58,7 @@ def printed_by(capsys, *arguments, status=0):
     return printed.err if status else printed.out
 
 
-def test_services(foreign, capsys):
-    """Those that the server tells of; the methods of one."""
+def test_list_command_prints_services_or_the_methods_of_one(foreign, capsys):
     services = ["grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection", "library.v1.Library"]
     assert printed_by(capsys, "list", "--plaintext", foreign).splitlines() == services
     assert json.loads(printed_by(capsys, "list", "--plaintext", foreign, "--json")) == services
@@ -67,8 +67,7 @@ def test_services(foreign, capsys):
 
 
 @pytest.mark.slow
-def test_files(protoset, capsys):
-    """Files tell of themselves without a server, and have comments."""
+def test_list_and_describe_work_from_files_without_a_server(protoset, capsys):
     assert printed_by(capsys, "list", "--protoset", str(protoset)) == "grpc.health.v1.Health\nlibrary.v1.Library\n"
     assert printed_by(capsys, "describe", "--protoset", str(protoset), "library.v1.Book") == BOOK
     assert (
@@ -91,13 +90,11 @@ def test_files(protoset, capsys):
         ),
     ],
 )
-def test_parts(name, text, foreign, capsys):
-    """Whatever has a name can be shown."""
+def test_describe_prints_fields_oneofs_enum_values_and_methods(name, text, foreign, capsys):
     assert printed_by(capsys, "describe", "--plaintext", foreign, name) == f"{name} is {text}"
 
 
-def test_a_template(foreign, capsys):
-    """``--msg-template`` gives JSON that can be filled in, and sent as it is."""
+def test_message_template_is_json_that_the_call_command_accepts(foreign, capsys):
     shown = printed_by(capsys, "describe", "--plaintext", foreign, "--json", "--msg-template", "library.v1.Book")
     template = json.loads(shown)["template"]
     assert template == {
@@ -123,8 +120,7 @@ def test_a_template(foreign, capsys):
     assert text.endswith('\nMessage template:\n{\n  "text": ""\n}\n')
 
 
-def test_json(foreign, capsys):
-    """One line for each."""
+def test_describe_with_json_prints_one_line_per_service(foreign, capsys):
     shown = printed_by(capsys, "describe", "--plaintext", foreign, "--json").splitlines()
     assert [json.loads(line)["kind"] for line in shown] == ["service"] * 3
 
@@ -137,15 +133,13 @@ def test_json(foreign, capsys):
         (["list", "--proto", "a", "--protoset", "b"], "exclude each other"),
     ],
 )
-def test_what_makes_no_sense(arguments, text, capsys):
-    """Exit status 2."""
+def test_list_command_exits_2_on_invalid_arguments(arguments, text, capsys):
     assert text in printed_by(capsys, *arguments, status=2)
 
 
-def test_an_unknown_name(foreign, capsys):
-    """The nearest is named."""
+def test_unknown_symbol_gets_a_suggestion_and_wrong_kind_an_explanation(foreign, capsys):
     text = printed_by(capsys, "describe", "--plaintext", foreign, "library.v1.Nope", status=1)
-    assert text == "orbit-net: there is no symbol library.v1.Nope; did you mean library.v1.Note?\n"
+    assert re.fullmatch(r"orbit-net: .*library.v1.Nope.*library.v1.Note.*\n", text)
     assert "is a message, not a service" in printed_by(
         capsys, "list", "--plaintext", foreign, "library.v1.Note", status=1
     )

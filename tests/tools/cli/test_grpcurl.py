@@ -43,15 +43,13 @@ def beside(capsys, before, target, words, command=()):
     ],
     ids=" ".join,
 )
-def test_what_there_is(words, foreign, protoset, capsys):
-    """By reflection, and from files with their comments."""
+def test_list_and_describe_print_the_same_as_grpcurl(words, foreign, protoset, capsys):
     beside(capsys, ["-plaintext"], [foreign], words, words[:1])
     if len(words) > 1 or words == ["list"]:  # several services come in another order
         beside(capsys, ["-protoset", str(protoset)], [], words, words[:1])
 
 
-def test_a_template(foreign, capsys):
-    """A message to be filled in; a number that is a double has a point with us."""
+def test_message_template_is_the_same_as_grpcurls(foreign, capsys):
     words = ["describe", "library.v1.Note"]
     beside(capsys, ["-plaintext", "-msg-template"], [foreign], words, words[:1])
 
@@ -72,7 +70,6 @@ def test_a_template(foreign, capsys):
         ("Talk", '{"text": "a"}{"text": "bye"}{"text": "b"}', ["-max-time", "60"]),
     ],
 )
-def test_calls(method, data, options, foreign, capsys):
-    """All four kinds, and what goes wrong."""
+def test_call_command_has_the_output_and_exit_status_of_grpcurl(method, data, options, foreign, capsys):
     ours, theirs = beside(capsys, ["-plaintext", *options, "-d", data], [foreign], [f"{LIBRARY}/{method}"], ["call"])
     assert ours.partition("Details")[0] == theirs.partition("Details")[0] or "orbit-net:" in ours

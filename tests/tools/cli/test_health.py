@@ -62,8 +62,7 @@ def exit_status(*arguments):
     ],
     ids=lambda value: "" if isinstance(value, (str, int)) else " ".join(value)[:30],
 )
-def test_the_answer(options, status, out, err, target, capsys):
-    """The exit status tells a script all there is to know."""
+def test_health_command_exits_with_the_codes_of_grpc_health_probe(options, status, out, err, target, capsys):
     assert exit_status("health", "--plaintext", target, *options) == status
     printed = capsys.readouterr()
     assert printed.out == out
@@ -71,8 +70,7 @@ def test_the_answer(options, status, out, err, target, capsys):
     assert "Traceback" not in printed.err
 
 
-def test_a_watch_ends_with_its_time(target, capsys, monkeypatch):
-    """The exit status is that of the last answer. The time is over when the first has been printed."""
+def test_health_watch_exits_at_max_time_with_the_last_status(target, capsys, monkeypatch):
     watch, show = health._watch, health._print
 
     async def watch_in_virtual_time(*arguments):
@@ -91,20 +89,18 @@ def test_a_watch_ends_with_its_time(target, capsys, monkeypatch):
     assert "Traceback" not in printed.err
 
 
-def test_nobody_there(capsys):
-    """Exit status 2."""
+def test_health_command_exits_2_when_the_connection_is_refused(capsys):
     assert main(["health", "--plaintext", "127.0.0.1:1"]) == 2
     assert "Connection refused" in capsys.readouterr().err
 
 
-def test_json(target, capsys):
-    """One document for each answer."""
+def test_health_command_with_json_prints_service_and_status(target, capsys):
     assert main(["health", "--plaintext", target, "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"service": "", "status": "SERVING"}
 
 
 @pytest.mark.slow
-def test_a_probe_loads_little(target):
+def test_health_command_imports_no_heavy_modules(target):
     """It has 0.3 s for everything, Python's start included, and most of them go into loading modules."""
     command = [sys.executable, "-c", PROGRAM, "health", "--plaintext", target]
     done = subprocess.run(command, capture_output=True, text=True, check=True)

@@ -1,4 +1,4 @@
-"""Where one JSON document ends and the next begins, in text that comes in pieces."""
+"""Splitting of chunked text into JSON documents."""
 
 import json
 
@@ -27,8 +27,7 @@ def split(*pieces):
     st.lists(st.tuples(VALUES, st.sampled_from([" ", "\n", "\r\n\t"]), st.sampled_from([None, 1])), max_size=5),
     st.data(),
 )
-def test_documents_come_back(values, data):
-    """Whatever stands between them, and wherever the pieces are cut; each knows its place."""
+def test_json_documents_are_split_correctly_at_any_chunk_boundary(values, data):
     text = "".join(json.dumps(value, indent=indent, ensure_ascii=False) + blank for value, blank, indent in values)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(text)), max_size=6)))
     pieces = [text[begin:end] for begin, end in zip([0, *cuts], [*cuts, len(text)], strict=True)]
@@ -53,15 +52,13 @@ def test_documents_come_back(values, data):
         (" \n ", []),
     ],
 )
-def test_what_is_not_json_is_not_lost(text, expected):
-    """It stays in pieces of which a parser can say what is wrong."""
+def test_json_splitter_passes_invalid_text_on_with_its_position(text, expected):
     found = split(*text)
     assert [document.column for document in found] == [column for _, column in expected]
     assert all(document.text.startswith(begin) for document, (begin, _) in zip(found, expected, strict=True))
 
 
-def test_a_document_ends_with_its_last_character():
-    """Nobody has to type more for it to be sent; a number may go on."""
+def test_json_document_is_emitted_as_soon_as_it_is_complete():
     documents = JsonDocuments()
     assert list(documents.feed('{"a": [1')) == []
     assert list(documents.feed("]}")) == [Document('{"a": [1]}')]
@@ -69,7 +66,6 @@ def test_a_document_ends_with_its_last_character():
     assert list(documents.feed("3\n")) == [Document("123", 1, 11)]
 
 
-def test_places():
-    """Line and column count from 1, in the whole text."""
+def test_document_offset_maps_to_line_and_column_of_the_whole_input():
     assert Document("ab\ncd", 3, 5).place(1) == (3, 6)
     assert Document("ab\ncd", 3, 5).place(3) == (4, 1)

@@ -92,8 +92,7 @@ def test_commands_print_keys_and_values(cluster, orbit_net):
 @pytest.mark.slow
 @needs_etcdctl
 @clusters(1)
-def test_both_commands_print_the_same(cluster, orbit_net):
-    """Of our cluster as of an etcd, whichever command asks."""
+def test_kv_and_members_commands_print_the_same_as_etcdctl(cluster, orbit_net):
     [endpoint] = cluster
     ours = []
     for arguments, given in PROGRAM:
@@ -114,8 +113,7 @@ def test_both_commands_print_the_same(cluster, orbit_net):
 
 
 @clusters(3)
-def test_any_member_will_do(cluster, orbit_net, tmp_path):
-    """The leader is found, and a member that is away is passed over."""
+def test_cluster_commands_work_through_any_member_and_skip_dead_endpoints(cluster, orbit_net, tmp_path):
     first = cluster[0]
     names = {line.split(", ")[2]: line.split(", ")[0] for line in orbit_net("members", "list", first)[1].splitlines()}
     assert sorted(names) == ["m0", "m1", "m2"]
@@ -134,8 +132,7 @@ def test_any_member_will_do(cluster, orbit_net, tmp_path):
 
 
 @pytest.mark.slow
-def test_members_come_and_go(orbit_net):
-    """A node that runs is added by its address, and taken out by its name."""
+def test_members_command_adds_by_address_and_removes_by_name(orbit_net):
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(members(2, newcomers=1)) as servers:
         here, new = servers[0].endpoint, servers[2].endpoint
         status, printed, _ = orbit_net("members", "add", here, f"http://{new}", "--learner")
@@ -146,8 +143,7 @@ def test_members_come_and_go(orbit_net):
         assert len(orbit_net("members", "list", here)[1].splitlines()) == 2
 
 
-def test_what_is_saved_can_be_looked_into(orbit_net, tmp_path):
-    """How much is in it; another file is refused."""
+def test_snapshot_status_accepts_a_saved_snapshot_and_rejects_other_files(orbit_net, tmp_path):
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(members()) as [server]:
         orbit_net("kv", "put", server.endpoint, "a", "1")
         orbit_net("snapshot", "save", server.endpoint, str(tmp_path / "saved"))
@@ -161,8 +157,7 @@ def test_what_is_saved_can_be_looked_into(orbit_net, tmp_path):
 
 @pytest.mark.slow
 @clusters(1)
-def test_a_watch_prints_what_happens(cluster, orbit_net):
-    """From a revision on, until it is interrupted; one that begins too early says so."""
+def test_kv_watch_prints_events_from_the_given_revision(cluster, orbit_net):
     [endpoint] = cluster
     for value in ("1", "2"):
         orbit_net("kv", "put", endpoint, "a", value)
@@ -184,7 +179,6 @@ def test_a_watch_prints_what_happens(cluster, orbit_net):
         ("\n\nput a b --prefix", "invalid operation"),
     ],
 )
-def test_a_transaction_that_makes_no_sense(text, reason):
-    """The line is named, and nothing is sent."""
+def test_invalid_txn_text_is_rejected_with_the_reason(text, reason):
     with pytest.raises(Failure, match=reason):
         read_txn(text.split("\n"))

@@ -1,25 +1,29 @@
-"""``orbit-net top`` at a terminal, against nodes that tell what was made up."""
+"""``orbit-net top`` and ``orbit-net status`` against fake and real nodes."""
 
 import json
+import re
 import subprocess
 import sys
+from contextlib import AsyncExitStack
 
 import anyio
 import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
 
+from orbit_net.node import NodeConfig, OrbitNode
+from support.etcd_server import free_ports
 from support.operators import made_up_cluster
 from support.patience import HANG
 from support.terminal import Terminal
 
-# The command has an event loop of its own, which is the same whatever the nodes run on.
+# The command has its own event loop, so one loop is enough for the nodes.
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"]), pytest.mark.slow]
+
 
 COMMAND = [sys.executable, "-m", "orbit_net.cli"]
 
 
-async def test_a_tour():
-    """One node is named, all are shown; keys choose, look into, sort and end; who falls silent is shown as such."""
+async def test_top_discovers_nodes_reacts_to_keys_and_shows_a_lost_node():
     async with made_up_cluster("node-1", "node-2", "node-3") as (servers, _):
         with Terminal("top", "--plaintext", servers["node-1"].address, "--interval", "0.2") as terminal:
             await terminal.shows("3 nodes  ·  leader node-1 in term 4", "node-3  serving", "NODE▲")
@@ -42,8 +46,7 @@ async def test_a_tour():
             assert "\x1b[?1049l" in terminal.written.rpartition("\x1b[H")[2]
 
 
-async def test_ctrl_c():
-    """It is a usual way to end, and the terminal is as before."""
+async def test_ctrl_c_exits_top_with_0_and_restores_the_terminal():
     async with made_up_cluster("node-1") as (servers, _):
         with Terminal("top", "--plaintext", servers["node-1"].address) as terminal:
             await terminal.shows("node-1  serving")
@@ -53,8 +56,7 @@ async def test_ctrl_c():
             assert "Traceback" not in terminal.written
 
 
-async def test_without_a_terminal():
-    """A table, whole lines however wide, and the exit status says whether all answer."""
+async def test_piped_top_prints_plain_text_and_status_exits_1_for_a_lost_node():
     async with made_up_cluster("node-1", "node-2") as (servers, _):
         options = ["--plaintext", servers["node-2"].address, "--interval", "0.1"]
         done = await anyio.run_process([*COMMAND, "top", *options])
@@ -69,8 +71,7 @@ async def test_without_a_terminal():
         assert done.stderr == b""
 
 
-async def test_json():
-    """status prints one document, top one each time until it is told to stop."""
+async def test_status_prints_one_json_document_and_top_one_per_interval():
     async with made_up_cluster("node-1", "node-2") as (servers, _):
         options = ["--plaintext", servers["node-1"].address, "--json", "--interval", "0.1"]
         done = await anyio.run_process([*COMMAND, "status", *options])
@@ -87,8 +88,7 @@ async def test_json():
         assert leaders == [None] * (len(leaders) - 3) + ["node-1"] * 3
 
 
-async def test_mistakes_are_lines():
-    """And no tracebacks."""
+async def test_status_command_reports_invalid_arguments_in_one_line():
     for arguments, expected in [
         (["nonsense://x"], "nonsense"),
         (["a:1", "b:2", "--cacert", "/none"], "/none"),
@@ -99,3 +99,40 @@ async def test_mistakes_are_lines():
         assert done.returncode in (1, 2)
         assert expected in text
         assert len(text.splitlines()) == 1
+
+
+class Account:
+    """Counts."""
+
+    def __init__(self, context):
+        self.balance = 0
+
+    async def add(self, amount: int) -> int:
+        """Return the sum."""
+        self.balance += amount
+        return self.balance
+
+
+async def test_top_shows_the_new_leader_after_the_old_one_is_lost():
+    peers = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+    async with AsyncExitStack() as stack:
+        nodes = {}
+        for name, address in peers.items():
+            own = {"name": name, "listen": address, "raft": True, "data": ":memory:"}
+            node = OrbitNode(NodeConfig.load(environment={}, node=own, peers=peers))
+            node.register(Account)
+            stack.push_async_callback(node.aclose)
+            nodes[name] = await node.open()
+        with anyio.fail_after(HANG):
+            for node in nodes.values():
+                await node.wait_ready()
+        for number in range(9):
+            await nodes["a"].actors.ref("Account", f"{number}").invoke("add", amount=1)
+        with Terminal("top", "--plaintext", peers["b"], "--interval", "0.2") as terminal:
+            await terminal.shows("3 nodes  ·", " in term", "a      serving", "b      serving", "c      serving")
+            await terminal.shows("Account       9")
+            leader = re.search(r"·  leader (\w) in", terminal.screen)[1]
+            await nodes[leader].aclose()
+            await terminal.shows(f"{leader}      no answer", "1 not responding", "TROUBLE")
+            others = "".join(sorted(set(peers) - {leader}))
+            await terminal.reads(rf"1 not responding  ·  leader [{others}] in term")

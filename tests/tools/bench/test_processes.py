@@ -1,4 +1,4 @@
-"""Worker processes: answered, refused, silent, dead; always ended."""
+"""Worker processes of the benchmarks."""
 
 from __future__ import annotations
 
@@ -36,20 +36,17 @@ def test_worker_runs_on_the_interpreter_that_is_named(tmp_path: Path) -> None:
         assert worker.answer(limit=10.0) == {"arguments": "-m benchmarks.worker server a peer"}
 
 
-def test_silent_worker_fails_by_its_limit() -> None:
-    """No answer within the limit is an error that names the worker."""
+def test_silent_benchmark_worker_fails_at_its_timeout() -> None:
     with _worker(_SILENT) as worker, pytest.raises(WorkerFailed, match=r"example .* gave no answer"):
         worker.answer(limit=0.05)
 
 
-def test_dead_worker_fails_with_its_last_words() -> None:
-    """The end of a dead worker's standard error is part of the error."""
+def test_error_of_a_dead_benchmark_worker_includes_its_stderr() -> None:
     with _worker("raise ValueError('no such peer')") as worker, pytest.raises(WorkerFailed, match="no such peer"):
         worker.answer(limit=10.0)
 
 
-def test_worker_that_talks_nonsense_fails() -> None:
-    """A line that is not JSON is an error, not an answer."""
+def test_benchmark_worker_that_prints_invalid_json_fails() -> None:
     with _worker("print('hello', flush=True)") as worker, pytest.raises(WorkerFailed, match="hello"):
         worker.answer(limit=10.0)
 
