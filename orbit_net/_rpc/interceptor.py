@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.interceptor")
 
 CallType = TypeVar("CallType")
+BuiltIn = TypeVar("BuiltIn", bound="BuiltInInterceptor")
 
 
 @set_module("orbit_net.interceptor")
@@ -134,43 +135,97 @@ class Hooks:
         self.sending, self.receiving, self.ending = [], [], []
 
 
+class BuiltInInterceptor:
+    """The interceptor that each channel and server has, for the listeners of ``grpclib.events.listen``.
+
+    Unlike the user's interceptors it also sees response headers and trailers, and calls that an interceptor rejects.
+    Each side adds those events in a subclass.
+
+    Attributes:
+        dispatch: The ``__dispatch__`` of the channel or server, on which ``listen`` registers.
+        listeners: Empty until then, and always the same object, so that a listener also reaches open calls.
+    """
+
+    __slots__ = ("dispatch", "listeners")
+
+    def __init__(self, dispatch: Any = None) -> None:
+        self.dispatch = dispatch
+        self.listeners = {} if dispatch is None else dispatch._listeners  # noqa: SLF001 - there is no public accessor
+
+    async def dispatch_message(self, message: Any) -> Any:
+        """Dispatch ``SendMessage``, and return the message to send."""
+        (message,) = await self.dispatch.send_message(message)
+        return message
+
+    async def dispatch_reply(self, message: Any) -> Any:
+        """Dispatch ``RecvMessage``, and return the message for the application."""
+        (message,) = await self.dispatch.recv_message(message)
+        return message
+
+
+class CallHooks(Generic[BuiltIn]):
+    """The extension point of a call: the built-in interceptor, followed by the hooks of the user's interceptors.
+
+    Calls share the instance of their channel or server until they get ``own`` hooks. ``sees_messages`` and
+    ``sees_metadata`` are false while there is nothing to run, which saves a coroutine for each step.
+    """
+
+    __slots__ = ("built_in", "own", "sees_messages", "sees_metadata")
+
+    def __init__(self, built_in: BuiltIn, own: Hooks | None = None) -> None:
+        self.built_in = built_in
+        self.own = own
+        self.sees_metadata: object = built_in.listeners
+        self.sees_messages: object = built_in.listeners
+
+    async def sent(self, message: Any) -> Any:
+        """Return what to send for an outgoing message."""
+        if self.built_in.listeners:
+            message = await self.built_in.dispatch_message(message)
+        return message if self.own is None else await self.own.sent(message)
+
+    async def received(self, message: Any) -> Any:
+        """Return what the application gets for an incoming message."""
+        if self.built_in.listeners:
+            message = await self.built_in.dispatch_reply(message)
+        return message if self.own is None else await self.own.received(message)
+
+
 @set_module("orbit_net.interceptor")
 class Hooked:
     """The base class of calls that accept the interceptor callbacks ``on_send``, ``on_receive`` and ``on_end``."""
 
-    _hooks: Hooks | None = None
+    _hooks: CallHooks[Any] = CallHooks(BuiltInInterceptor())
     _request_type: Any
     _reply_type: Any
 
-    @property
-    def _watched(self) -> bool:
-        """Whether any message hook is registered."""
-        hooks = self._hooks
-        return hooks is not None and bool(hooks.sending or hooks.receiving)
-
-    def _retype(self, message_type: type[Any], codec: Any, listeners: object) -> bool:
+    def _retype(self, message_type: type[Any], codec: Any) -> bool:
         """Switch both directions to a wire-compatible message class.
 
-        Return False, and change nothing, if hooks, listeners or a custom codec expect the method's own types.
+        Return False, and change nothing, if hooks or a custom codec expect the method's own types.
         """
-        if self._watched or listeners or not getattr(codec, "is_usual", False):
+        if self._hooks.sees_messages or not getattr(codec, "is_usual", False):
             return False
         self._request_type = self._reply_type = message_type
         return True
 
-    def _hooked(self) -> Hooks:
-        if self._hooks is None:
-            self._hooks = Hooks()
-        return self._hooks
+    def _own_hooks(self) -> Hooks:
+        own = self._hooks.own
+        if own is None:
+            own = Hooks()
+            self._hooks = CallHooks(self._hooks.built_in, own)
+        return own
 
     def on_send(self, hook: MessageHook) -> None:
         """Call ``hook(message)`` with each message that is sent, and send what it returns."""
-        self._hooked().sending.append(hook)
+        self._own_hooks().sending.append(hook)
+        self._hooks.sees_messages = True
 
     def on_receive(self, hook: MessageHook) -> None:
         """Call ``hook(message)`` with each message that is received, and give what it returns to the application."""
-        self._hooked().receiving.append(hook)
+        self._own_hooks().receiving.append(hook)
+        self._hooks.sees_messages = True
 
     def on_end(self, hook: EndHook) -> None:
         """Call ``hook(status, message)`` once, when the call has ended and is released. It must not block."""
-        self._hooked().ending.append(hook)
+        self._own_hooks().ending.append(hook)

@@ -40,11 +40,13 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.client.call_context import CallContext
     from orbit_net._rpc.client.config.method_table import Method
+    from orbit_net._rpc.client.grpclib_events import GrpclibEvents
     from orbit_net._rpc.client.lifecycle import Call
     from orbit_net._rpc.client.retry.budget import HedgingStats
     from orbit_net._rpc.client.retry.call_stream import CallStream
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.metadata import Metadata
+    from orbit_net._rpc.interceptor import CallHooks
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.stream import Waiter
 
@@ -80,7 +82,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     _sent = 0
     _received = 0
     _headers_read = False
-    _initial: Metadata | None = None  # as changed by grpclib listeners
+    _initial: Metadata | None = None  # as changed by the hooks
     _trailing: Metadata | None = None
     _sender: RequestSender | None = None
     _interception: Interception | None = None
@@ -95,7 +97,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         reply_type: type[Reply],
     ) -> None:
         self._context = context
-        self._listeners = context.events.listeners
+        self._hooks: CallHooks[GrpclibEvents] = context.hooks
         self._method = method
         self._call = attempt
         self._request_type = request_type
@@ -197,7 +199,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
         :meta private:
         """
-        return self._retype(message_type, self._context.codec, self._listeners)
+        return self._retype(message_type, self._context.codec)
 
     # --- sending ---------------------------------------------------------------------------------
 
@@ -236,8 +238,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         :meta private:
         """
         call = self._call
-        if self._listeners:
-            call.set_fields(await self._context.events.dispatch_request(self.method, call.fields, call.deadline))
+        if self._hooks.sees_metadata:
+            call.set_fields(await self._hooks.built_in.dispatch_request(self.method, call.fields, call.deadline))
         self._requested = True
         call.start(more=more)
         if call.stream is None:
@@ -262,12 +264,12 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if not self._requested:
             if observed.calls is not None:
                 call.observe(observed.calls, self._context)
-            if self._context.chain is None and self._hooks is None and not self._listeners:
+            if self._context.chain is None and not self._hooks.sees_messages:
                 # No user code runs between the headers and the message, so they share one write.
                 data = self._encode(message, compress=compress)
                 await self.start_request(more=True)
             else:
-                # They still share one write, unless an interceptor, hook or listener suspends.
+                # They still share one write, unless an interceptor or a hook suspends.
                 await in_steps(self._send_first(message, end=end, compress=compress), call.cork, call.uncork)
                 return
         if not self._client_streaming:
@@ -278,9 +280,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if replay.ended:
             raise LocalProtocolError("cannot send on the call: the request was already ended")
         if data is None:
-            if self._listeners:
-                message = await self._context.events.dispatch_message(message)
-            if self._hooks is not None:
+            if self._hooks.sees_messages:
                 message = await self._hooks.sent(message)
             data = self._encode(message, compress=compress)
         stream = call.stream
@@ -305,7 +305,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         await :meth:`send_message` instead. Raises the same errors as :meth:`send_message`.
         """
         call, context = self._call, self._context
-        if self._requested or context.chain or self._hooks or self._listeners or call.hedging is not None:
+        if self._requested or context.chain or self._hooks.sees_messages or call.hedging is not None:
             return False
         if observed.calls is not None:
             call.observe(observed.calls, context)
@@ -408,13 +408,13 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             stream = await self._stream_to_receive()
             if stream.headers is not None:
                 self._commit()
-                if self._listeners:
+                if self._hooks.sees_metadata:
                     await self._dispatch_metadata(stream)
                 return
             if not stream.ended and stream.failure is None:
                 await stream.arrival()
             elif not await self._call.retry(stream):
-                if self._listeners:
+                if self._hooks.sees_metadata:
                     await self._dispatch_metadata(stream)
                 self._deliver(stream)
                 return
@@ -435,7 +435,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             # An attempt that ends without response headers may be retried (gRFC A6).
             if data is None and await call.retry(stream):
                 continue
-            if self._listeners:
+            if self._hooks.sees_metadata:
                 await self._dispatch_metadata(stream, ended=data is None)
             if data is not None:
                 return await self._decode(data, stream)
@@ -455,7 +455,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             if stream.headers is not None:
                 self._commit()
             if not await self._call.retry(stream):
-                if self._listeners:
+                if self._hooks.sees_metadata:
                     await self._dispatch_metadata(stream)
                 self._deliver(stream)
                 return
@@ -506,9 +506,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             message = self._context.codec.decode(data, self._reply_type)
         except CodecError as error:
             raise self._call.error(Failure(*decode_failure(f"the reply of {self.method}", error)), error) from error
-        if self._listeners:
-            message = await self._context.events.dispatch_reply(message)
-        if self._hooks is not None:
+        if self._hooks.sees_messages:
             message = await self._hooks.received(message)
         return cast("Reply", message)
 
@@ -534,13 +532,13 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             raise self._call.error(Failure(Status.INTERNAL, str(error))) from None
 
     async def _dispatch_metadata(self, stream: CallStream, *, ended: bool = True) -> None:
-        """Pass the headers, and the trailers if ``ended``, to grpclib listeners, which may change the metadata."""
+        """Pass the headers, and the trailers if ``ended``, to the hooks, which may change the metadata."""
         if self._initial is None and (stream.headers is not None or stream.trailers is not None):
             initial = MultiDict() if stream.headers is None else self._metadata(stream.headers)
-            self._initial = await self._context.events.dispatch_initial_metadata(initial)
+            self._initial = await self._hooks.built_in.dispatch_initial_metadata(initial)
         if ended and self._trailing is None and stream.trailers is not None:
             trailing = self._metadata(stream.trailers)
-            self._trailing = await self._context.events.dispatch_trailing_metadata(trailing, self._outcome(stream))
+            self._trailing = await self._hooks.built_in.dispatch_trailing_metadata(trailing, self._outcome(stream))
 
     # --- the end ---------------------------------------------------------------------------------
 
@@ -560,7 +558,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         self._call.deliver(outcome)
         if outcome.status is not _OK:
             trailers = self.trailing_metadata
-            details = self._context.events.decode_details(outcome)
+            details = self._hooks.built_in.decode_details(outcome)
             unpack = _unpack if isinstance(details, bytes) else None
             raise RpcError(outcome.status, outcome.message, details, trailing_metadata=trailers, unpack=unpack)
 
@@ -606,7 +604,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
                 # Fast path: a unary call usually has its trailers by now, and exits without yielding to the event loop.
                 stream = call.stream
                 done = stream is not None and stream.headers is not None and stream.ended and not stream.inbox
-                if stream is not None and done and call.failure is None and not self._listeners:
+                if stream is not None and done and call.failure is None and not self._hooks.sees_metadata:
                     self._deliver(stream)
                 else:
                     await self._await_status()
@@ -642,8 +640,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             recorder = None
         if recorder is not None and (recorder.delivered_at is None or call.failure is not None):
             recorder.set_ending(*self._ending())
-        if self._hooks is not None:
-            self._hooks.ended(*self._ending())
+        if self._hooks.own is not None:
+            self._hooks.own.ended(*self._ending())
         try:
             call.close()
         finally:

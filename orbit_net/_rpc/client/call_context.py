@@ -6,9 +6,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
-from orbit_net._rpc.client.interceptors import OutgoingCall
 from orbit_net._rpc.codec.codec import Codec, content_type_of
-from orbit_net._rpc.interceptor import compose
+from orbit_net._rpc.interceptor import CallHooks, compose
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -31,8 +30,8 @@ class CallContext:
     Attributes:
         transport: Provides streams.
         methods: The headers and limits of each method.
-        chain: The composed interceptors; None without any.
-        events: Dispatches to grpclib listeners.
+        chain: The composed interceptors, which take an ``OutgoingCall``; None without any.
+        hooks: The hooks with which each call starts.
         retries: The retry throttle, replay budget and backoff timers.
         spawn: Runs a task in the channel's task group.
         secure: Whether the channel uses TLS.
@@ -43,19 +42,24 @@ class CallContext:
     methods: MethodTable
     codec: AnyCodec
     settings: ChannelSettings
-    chain: Callable[[OutgoingCall], Awaitable[None]] | None
-    events: GrpclibEvents
+    chain: Callable[[Any], Awaitable[None]] | None
+    hooks: CallHooks[GrpclibEvents]
     timers: Timers
     retries: ChannelRetries
     spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     secure: bool
     target: str | None
 
-    def with_credentials(self, credentials: Interceptor[OutgoingCall]) -> CallContext:
+    @property
+    def events(self) -> GrpclibEvents:
+        """The built-in interceptor."""
+        return self.hooks.built_in
+
+    def with_credentials(self, credentials: Interceptor[Any]) -> CallContext:
         """Return the context for a call whose own ``credentials`` run before the channel's interceptors."""
         if not callable(credentials):  # not shown: it may be a token
             raise ConfigurationError(f"credentials must be CallCredentials, not {type(credentials).__name__}")
-        return replace(self, chain=compose([credentials], self.chain or OutgoingCall.send))
+        return replace(self, chain=compose([credentials], self.chain or (lambda call: call.send())))
 
     def aside(self, transport: ClientTransport) -> CallContext:
         """Return a context for internal calls, such as health checks, on the subchannel ``transport``.
@@ -70,6 +74,6 @@ class CallContext:
             methods=self.methods.bare(content_type),
             codec=codec,
             chain=None,
-            events=GrpclibEvents(content_type),
+            hooks=CallHooks(GrpclibEvents(content_type)),
             target=None,
         )

@@ -33,7 +33,7 @@ from orbit_net._rpc.client.subchannel import Subchannel
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
-from orbit_net._rpc.interceptor import compose
+from orbit_net._rpc.interceptor import CallHooks, compose
 from orbit_net._rpc.transport.address import split_scheme
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net._rpc.transport.redaction import without_credentials
@@ -327,7 +327,7 @@ class Channel(compat.CallMaker, Openable):
             codec=codec,
             settings=self.settings,
             chain=compose(interceptors, OutgoingCall.send),
-            events=events,
+            hooks=CallHooks(events),
             timers=self.timers,
             retries=self.retries,
             spawn=self.start_soon,

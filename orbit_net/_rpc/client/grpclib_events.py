@@ -12,6 +12,7 @@ from grpclib.metadata import Deadline
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import capable
 from orbit_net._rpc.http2.metadata import decode_metadata, replace_metadata
+from orbit_net._rpc.interceptor import BuiltInInterceptor
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,19 +25,14 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.client")
 
 
-class GrpclibEvents:
-    """Dispatches a channel's events to grpclib listeners, and decodes status details as grpclib does.
+class GrpclibEvents(BuiltInInterceptor):
+    """The built-in interceptor of a channel. It also decodes status details, as grpclib does."""
 
-    ``dispatch`` is the channel's ``__dispatch__``, on which ``grpclib.events.listen`` registers. ``listeners`` is empty
-    until then, and is always the same object: calls keep it and test it for each message.
-    """
-
-    __slots__ = ("_content_type", "_status_details_codec", "dispatch", "listeners")
+    __slots__ = ("_content_type", "_status_details_codec")
 
     def __init__(self, content_type: bytes, status_details_codec: Any = None) -> None:
         capable("status_details_codec", status_details_codec, ("decode",))
-        self.dispatch = _DispatchChannelEvents()
-        self.listeners = self.dispatch._listeners  # noqa: SLF001 - grpclib.events has no public accessor
+        super().__init__(_DispatchChannelEvents())
         self._content_type = content_type
         self._status_details_codec = status_details_codec
 
@@ -51,16 +47,6 @@ class GrpclibEvents:
             content_type=self._content_type.decode(),
         )
         return replace_metadata(fields, metadata)
-
-    async def dispatch_message(self, message: Any) -> Any:
-        """Dispatch ``SendMessage``, and return the message to send."""
-        (message,) = await self.dispatch.send_message(message)
-        return message
-
-    async def dispatch_reply(self, message: Any) -> Any:
-        """Dispatch ``RecvMessage``, and return the message for the application."""
-        (message,) = await self.dispatch.recv_message(message)
-        return message
 
     async def dispatch_initial_metadata(self, metadata: Metadata) -> Metadata:
         """Dispatch ``RecvInitialMetadata``, and return the metadata as the listeners changed it."""

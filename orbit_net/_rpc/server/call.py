@@ -16,7 +16,7 @@ from grpclib.const import Handler
 from grpclib.exceptions import GRPCError
 from grpclib.metadata import Deadline
 from h2.errors import ErrorCodes
-from multidict import MultiDict, MultiDictProxy
+from multidict import MultiDictProxy
 
 from orbit_net._base.aio.backend import is_loop_shutdown
 from orbit_net._base.aio.user_errors import is_silent, reraise_fatal
@@ -49,18 +49,18 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from anyio import CancelScope
-    from grpclib.events import _DispatchServerEvents
 
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.metadata import Metadata, MetadataLike, MetadataValue
+    from orbit_net._rpc.interceptor import CallHooks
     from orbit_net._rpc.server.call_stats import Arrival, ServerReport
     from orbit_net._rpc.server.drain import DrainNotifier
+    from orbit_net._rpc.server.grpclib_events import ServerEvents
     from orbit_net._rpc.server.load import Load, OrcaLoadReport
     from orbit_net._rpc.server.request import Rejection, RequestHead
     from orbit_net._rpc.server.settings import ServerSettings
-    from orbit_net._rpc.server.status_details import StatusDetailsEncoder
     from orbit_net._rpc.server.stream import CallStream, Corkable
     from orbit_net._rpc.server.threads import HandlerThread, ThreadPool
     from orbit_net._rpc.transport.socket import Peer
@@ -94,19 +94,15 @@ class ServerContext:
     """State shared by all calls of one server.
 
     ``headers`` maps each response encoding (None for uncompressed) to its response headers. ``chain(call)`` runs a
-    handler inside the interceptors, and is None without any. ``dispatch`` is grpclib's event dispatcher; its
-    ``listeners`` are repeated here because every message checks them, and are empty unless ``grpclib.events.listen``
-    was used.
+    handler inside the interceptors, and is None without any. Each call starts with ``hooks``.
     """
 
     codec: AnyCodec
     settings: ServerSettings
     timers: Timers
     headers: Mapping[str | None, HeaderTemplate]
-    status_details: StatusDetailsEncoder
     chain: Callable[[Any], Awaitable[None]] | None
-    dispatch: _DispatchServerEvents
-    listeners: Mapping[Any, Any]
+    hooks: CallHooks[ServerEvents]
     drain: DrainNotifier
     threads: ThreadPool
     router: Router | None
@@ -197,6 +193,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         handler = cast("Handler", head.handler)
         self._client_streaming, self._server_streaming = handler.cardinality._value_
         self._context = context
+        self._hooks = context.hooks
         self._stream = stream
         self._head = head
         self._compression = head.compression
@@ -317,7 +314,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         Return False and change nothing if an interceptor, a grpclib event listener or a custom codec sees the messages
         and so may rely on their class. Not for use by applications.
         """
-        return self._retype(message_type, self._context.codec, self._context.listeners)
+        return self._retype(message_type, self._context.codec)
 
     def _use_bytes(self) -> None:
         """Exchange serialized messages, and send no headers before the first response."""
@@ -378,9 +375,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
             raise GRPCError(*decode_failure("the request message", error)) from error
-        if self._context.listeners:
-            (message,) = await self._context.dispatch.recv_message(message)
-        if self._hooks is not None:
+        if self._hooks.sees_messages:
             message = await self._hooks.received(message)
         return message
 
@@ -389,7 +384,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         # Even if a request has already arrived, or a handler that sets its metadata late would fail only sometimes.
         if not (self._trailers_sent or self._stream.failure is not None):
             self._early = early
-            if self._context.listeners:
+            if self._hooks.sees_metadata:
                 await self._dispatch_headers()
             else:
                 self._send_headers()
@@ -469,15 +464,15 @@ class ServerStream(Hooked, Generic[Request, Reply]):
                 return
             raise LocalProtocolError(f"the initial metadata was already sent{self._early}")
         self._check_open()
-        if self._context.listeners:
-            (metadata,) = await self._context.dispatch.send_initial_metadata(MultiDict(metadata or ()))
+        if self._hooks.sees_metadata:
+            metadata = await self._hooks.built_in.dispatch_initial_metadata(metadata)
         if metadata:
             self._initial = [*self._initial, *encode_metadata(metadata)]
         self._send_headers()
 
     async def _dispatch_headers(self) -> None:
-        """Send the headers through the grpclib listeners, unless they were already sent."""
-        # A listener may await, and another task of the handler may send its first message meanwhile.
+        """Send the headers through the hooks, unless they were already sent."""
+        # A hook may await, and another task of the handler may send its first message meanwhile.
         if self._headers_lock is None:
             self._headers_lock = anyio.Lock()
         async with self._headers_lock:
@@ -502,11 +497,9 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         if self._sent and not self._server_streaming:
             raise LocalProtocolError(f"{self.method} has a unary response, and its message was already sent")
         context = self._context
-        if context.listeners:
-            if not self._headers_sent:  # grpclib dispatches the headers before the message
+        if self._hooks.sees_messages:
+            if self._hooks.sees_metadata and not self._headers_sent:  # they see the headers before the message
                 await self._dispatch_headers()
-            (message,) = await context.dispatch.send_message(message)
-        if self._hooks is not None:
             message = await self._hooks.sent(message)
         try:
             data = context.codec.encode(message, self._reply_type)
@@ -561,9 +554,9 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             raise LocalProtocolError(f"{self.method} must send one message before it ends with OK")
         self._check_open()
         extra = encode_metadata(metadata) if metadata else []
-        if self._context.listeners:
+        if self._hooks.sees_metadata:
             extra = await self._dispatch_trailers(metadata, status, status_message, status_details)
-        details = self._context.status_details.encode(status, status_message, status_details)
+        details = self._hooks.built_in.encode_details(status, status_message, status_details)
         self._send_trailers(status, status_message, details, [*self._trailing, *extra])
 
     def _send_trailers(
@@ -638,7 +631,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             await self._finish_with_status(Status.UNKNOWN, HIDDEN)
             return
         extra = self._trailing
-        if self._context.listeners:
+        if self._hooks.sees_metadata:
             extra = [*extra, *await self._dispatch_trailers(None, _OK, None, None)]
             if self._trailers_sent:
                 return
@@ -674,16 +667,16 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             await self._finish_with_status(*outcome)
 
     async def _finish_with_status(self, status: Status, message: str | None, details: Any = None) -> None:
-        """Send an error status, even if the status details codec or a listener fails."""
+        """Send an error status, even if the status details codec or a hook fails."""
         encoded: bytes | None = None
         try:
-            encoded = self._context.status_details.encode(status, message, details)
+            encoded = self._hooks.built_in.encode_details(status, message, details)
         except BaseException as error:  # noqa: BLE001 - user code
             reraise_fatal(error)
             _log.exception("the status details of %s cannot be encoded", self.method)
         extra: Sequence[Field] = ()
-        # A listener's own failure leads here again: dispatching to it once more would never end.
-        if self._context.listeners and not self._dispatching_trailers:
+        # A hook's own failure leads here again: dispatching to it once more would never end.
+        if self._hooks.sees_metadata and not self._dispatching_trailers:
             try:
                 extra = await self._dispatch_trailers(None, status, message, details)
             except BaseException as error:  # noqa: BLE001 - user code
@@ -695,15 +688,12 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     async def _dispatch_trailers(
         self, metadata: MetadataLike | None, status: Status, message: str | None, details: Any
     ) -> list[Field]:
-        """Pass the trailers through the grpclib listeners and return the resulting fields.
+        """Pass the trailers through the hooks and return the resulting fields.
 
-        If a listener raises, the error propagates and ``_dispatching_trailers`` stays set.
+        If a hook raises, the error propagates and ``_dispatching_trailers`` stays set.
         """
         self._dispatching_trailers = True
-        (metadata,) = await self._context.dispatch.send_trailing_metadata(
-            MultiDict(metadata or ()), status=status, status_message=message, status_details=details
-        )
-        extra = encode_metadata(metadata)
+        extra = await self._hooks.built_in.dispatch_trailing_metadata(metadata, status, message, details)
         self._dispatching_trailers = False
         return extra
 
@@ -831,9 +821,9 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             raise LocalProtocolError(f"an interceptor called next() more than once for {self.method}")
         self._handled = True
         func = self._handler.func
-        if self._context.listeners:
-            func = await self._dispatch_request(func)
-        # After the interceptors and listeners, so that a call they reject gets a trailers-only response.
+        if self._hooks.sees_metadata:
+            self._metadata, func = await self._hooks.built_in.dispatch_request(self, func, self._head.content_type)
+        # After the interceptors and hooks, so that a call they reject gets a trailers-only response.
         if self._context.settings.response_headers == "at-once" and (self._client_streaming or self._server_streaming):
             await self._open_response(_ON_HANDLER_START)
         await func(self)
@@ -854,18 +844,6 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             await self._open_response(_ON_HANDLER_START)
         await handler.func(self)
         return True
-
-    async def _dispatch_request(self, func: Any) -> Any:
-        self._metadata, func = await self._context.dispatch.recv_request(
-            self.metadata,
-            func,
-            method_name=self.method,
-            deadline=self.deadline,
-            content_type=self._head.content_type,
-            user_agent=self.user_agent,
-            peer=self.peer,
-        )
-        return func
 
     def _failed(self) -> None:
         """Handle a stream failure: send its status if possible, and cancel the handler."""
@@ -897,8 +875,8 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         if not self._finished:  # only when the server or the program is shutting down
             self._try_trailers(Status.UNAVAILABLE, "the server is shutting down")
         try:
-            if self._hooks is not None:
-                self._hooks.ended(*self._final_status())
+            if self._hooks.own is not None:
+                self._hooks.own.ended(*self._final_status())
         finally:
             self._stream.release()
             if self._report is not None:

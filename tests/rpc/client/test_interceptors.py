@@ -486,5 +486,5 @@ async def test_without_interceptors_there_is_no_chain():
         async with channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes) as call:
             await call.send_message(b"x")
             assert await call.recv_message() == b"x"
-            assert call._hooks is None
+            assert not call._hooks.sees_messages
             assert call._interception is None
