@@ -1,4 +1,4 @@
-"""Blocking handlers: the thread pool, and the bridge between a handler's thread and its call on the event loop."""
+"""The bridge between a blocking handler's thread and its call on the event loop."""
 
 from __future__ import annotations
 
@@ -29,35 +29,8 @@ Result = TypeVar("Result")
 
 _log: Final = logging.getLogger("orbit_net.server")
 
-_DEFAULT_THREADS: Final = 40
-
 KEEP_OPEN: Final = object()
 """Returned by a thread's function to leave the call open until :meth:`HandlerThread.finish`."""
-
-
-class ThreadPool:
-    """The executor of a server's blocking handlers: the user's, or its own, which is created on first use."""
-
-    __slots__ = ("_given", "_own")
-
-    def __init__(self, executor: Executor | None) -> None:
-        self._given = executor
-        self._own: Executor | None = None
-
-    def executor(self) -> Executor:
-        """Return the executor. Called on the event loop."""
-        if self._given is not None:
-            return self._given
-        if self._own is None:
-            from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415 - most servers need no threads
-
-            self._own = ThreadPoolExecutor(_DEFAULT_THREADS, "orbit_net.handler")
-        return self._own
-
-    def close(self) -> None:
-        """Let the pool's own threads end when they are idle. Does not wait."""
-        if self._own is not None:
-            self._own.shutdown(wait=False)
 
 
 class _Reply:

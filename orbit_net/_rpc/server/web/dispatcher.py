@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.server.call import ServerContext
+    from orbit_net._rpc.server.context import ServerContext
     from orbit_net._rpc.server.web.bindings import Binding
     from orbit_net._rpc.server.web.exchange import Exchange
     from orbit_net._rpc.server.web.settings import WebSettings

@@ -40,7 +40,8 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2 import Counters, HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.server.call import ServerContext, ServerStream
+    from orbit_net._rpc.server.call import ServerStream
+    from orbit_net._rpc.server.context import ServerContext
     from orbit_net._rpc.server.web.dispatcher import Dispatcher
     from orbit_net._rpc.transport.timers import Timer
 

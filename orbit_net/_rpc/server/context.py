@@ -1,0 +1,80 @@
+"""The settings and shared state that a server passes to each of its calls."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final, cast
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+    from concurrent.futures import Executor
+
+    from orbit_net._rpc.codec.codec import AnyCodec
+    from orbit_net._rpc.http2 import HeaderTemplate
+    from orbit_net._rpc.interceptor import CallHooks
+    from orbit_net._rpc.server.drain import DrainNotifier
+    from orbit_net._rpc.server.grpclib_events import ServerEvents
+    from orbit_net._rpc.server.settings import ServerSettings
+    from orbit_net._rpc.transport.timers import Timers
+
+_DEFAULT_THREADS: Final = 40
+
+
+class ThreadPool:
+    """The executor of a server's blocking handlers: the user's, or its own, which is created on first use."""
+
+    __slots__ = ("_given", "_own")
+
+    def __init__(self, executor: Executor | None) -> None:
+        self._given = executor
+        self._own: Executor | None = None
+
+    def executor(self) -> Executor:
+        """Return the executor. Called on the event loop."""
+        if self._given is not None:
+            return self._given
+        if self._own is None:
+            from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415 - most servers need no threads
+
+            self._own = ThreadPoolExecutor(_DEFAULT_THREADS, "orbit_net.handler")
+        return self._own
+
+    def close(self) -> None:
+        """Let the pool's own threads end when they are idle. Does not wait."""
+        if self._own is not None:
+            self._own.shutdown(wait=False)
+
+
+class _Bytes:
+    """The codec of calls whose handler serializes messages itself."""
+
+    def encode(self, message: bytes, _: object) -> bytes:
+        return message
+
+    decode = encode
+
+
+@dataclass(frozen=True)
+class ServerContext:
+    """State shared by all calls of one server.
+
+    ``headers`` maps each response encoding (None for uncompressed) to its response headers. ``chain(call)`` runs a
+    handler inside the interceptors, and is None without any. Each call starts with ``hooks``.
+    """
+
+    codec: AnyCodec
+    settings: ServerSettings
+    timers: Timers
+    headers: Mapping[str | None, HeaderTemplate]
+    chain: Callable[[Any], Awaitable[None]] | None
+    hooks: CallHooks[ServerEvents]
+    drain: DrainNotifier
+    threads: ThreadPool
+    router: Callable[[Any], Any] | None
+
+    @cached_property
+    def raw(self) -> ServerContext:
+        """The state for calls that use :meth:`ServerStream._use_bytes`."""
+        settings = replace(self.settings, response_headers="first-reply")
+        return replace(self, codec=cast("AnyCodec", _Bytes()), settings=settings)
