@@ -12,10 +12,10 @@ from dataclasses import astuple
 import anyio
 import pytest
 
+from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.backup import with_checksum
-from orbit_net._cluster.node.homes.backup import BackupWriter, _parts, read_any_backup
-from orbit_net._cluster.node.homes.recovery import restore
-from orbit_net._cluster.node.homes.store import RecordStore
+from orbit_net._cluster.node.backup.file import BackupWriter, _parts, read_any_backup
+from orbit_net._cluster.node.backup.recovery import restore
 from orbit_net._cluster.transactions.core.records import Decided, Failed, Voted
 from orbit_net._cluster.wal import RecordLog
 from orbit_net.client import Channel

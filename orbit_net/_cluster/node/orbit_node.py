@@ -19,7 +19,7 @@ from orbit_net._base.validation import instance
 from orbit_net._cluster.actors.actor_type import is_typed
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
-from orbit_net._cluster.node.homes.service import HomesService
+from orbit_net._cluster.node.homes_service import HomesService
 from orbit_net._cluster.node.link_states import LinkStates
 from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, new_transport, server_settings

@@ -7,8 +7,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from orbit_net._cluster.homes import HomeDirectory
 from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
-from orbit_net._cluster.node.homes import HomeDirectory
 from orbit_net._cluster.node.state import NodeStore
 from orbit_net._cluster.node.unhosted import UnhostedTypes
 from orbit_net._rpc.transport.address import TcpAddress
@@ -77,7 +77,9 @@ def new_parts(
     peers = [info_of(config, name, address) for name, address in config.peers.items()]
     directory = _new_directory(config, peers)
     raft, keyspace, machine = _new_raft(config, state_machine, handlers)
-    homes = HomeDirectory(config, raft)
+    homes = HomeDirectory(
+        config.node_id, config.peers, raft, joins=config.node.joins, folder=config.folder, security=config.security
+    )
     links = LinkSettings(timeout=transport.request_timeout, connect_timeout=transport.connect_timeout)
     store = NodeStore(config)
     parts = NodeParts(

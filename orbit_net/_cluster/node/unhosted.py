@@ -19,9 +19,9 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from orbit_net._cluster.homes import HomeDirectory
     from orbit_net._cluster.node.config import NodeConfig
     from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory
-    from orbit_net._cluster.node.homes import HomeDirectory
     from orbit_net._cluster.node.state import NodeStore
     from orbit_net._cluster.state.store import StateStore
 

@@ -10,8 +10,8 @@ from typing import Annotated, BinaryIO, Self
 import typer
 
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.node.homes.actor_records import count_actors
-from orbit_net._cluster.node.homes.backup import Backup, read_any_backup
+from orbit_net._cluster.node.backup.actor_records import count_actors
+from orbit_net._cluster.node.backup.file import Backup, read_any_backup
 from orbit_net._cluster.node.sources import FILE_VARIABLE
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.files import full_sync

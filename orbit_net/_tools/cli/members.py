@@ -8,8 +8,8 @@ import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.node.homes.core import MEMORY, UNKNOWN, names
-from orbit_net._cluster.node.homes.recovery import BUMP, force_new_cluster
+from orbit_net._cluster.homes.core import MEMORY, UNKNOWN, names
+from orbit_net._cluster.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._tools.cli.backup_files import Bump, ConfigFile, as_line, read_file
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_output import print_json

@@ -8,8 +8,8 @@ import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.node.homes.recovery import BUMP
-from orbit_net._cluster.node.homes.recovery import restore as restore_folder
+from orbit_net._cluster.node.backup.recovery import BUMP
+from orbit_net._cluster.node.backup.recovery import restore as restore_folder
 from orbit_net._cluster.node.state import store_kind
 from orbit_net._tools.cli.backup_files import Bump, ConfigFile, Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.connection import ConnectionOptions

@@ -9,11 +9,11 @@ from dataclasses import replace
 import anyio
 import pytest
 
+from orbit_net._cluster.homes.core import Record
+from orbit_net._cluster.homes.directory import HomeDirectory
+from orbit_net._cluster.homes.encoding import view_to_proto
+from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.member_list import number_of
-from orbit_net._cluster.node.homes.core import Record
-from orbit_net._cluster.node.homes.directory import HomeDirectory
-from orbit_net._cluster.node.homes.encoding import view_to_proto
-from orbit_net._cluster.node.homes.store import RecordStore
 from orbit_net._cluster.transactions.custody import Custody
 from orbit_net.cli import main
 from orbit_net.client import Channel
@@ -506,7 +506,7 @@ async def test_node_does_not_start_from_an_unfinished_restore(tmp_path):
 
 def test_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypatch):
     with monkeypatch.context() as patch, closing(RecordStore(tmp_path)) as store:
-        patch.setattr("orbit_net._cluster.node.homes.store._FORMAT", 2)
+        patch.setattr("orbit_net._cluster.homes.store._FORMAT", 2)
         assert store.load() == Record(fresh=True)
     with closing(RecordStore(tmp_path)) as store, pytest.raises(StorageError, match="newer format"):
         store.load()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from orbit_net._cluster.node.homes.encoding import decode_states, view_from_proto
+from orbit_net._cluster.homes.encoding import decode_states, view_from_proto
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, Record
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError

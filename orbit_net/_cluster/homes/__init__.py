@@ -10,6 +10,6 @@ The shards are founded when a node first registers a participant. Until then a c
 is only a proposal from ``[peers]``, which no procedure may wait for, move or restore.
 """
 
-from orbit_net._cluster.node.homes.directory import HomeDirectory
+from orbit_net._cluster.homes.directory import HomeDirectory
 
 __all__ = ["HomeDirectory"]

@@ -6,7 +6,7 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._cluster.node.homes.core import Home, Record
+from orbit_net._cluster.homes.core import Home, Record
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.folders import TRANSACTION_LOG, TRANSACTIONS, check_folder, decoding, names_in
 from orbit_net.errors import StorageError

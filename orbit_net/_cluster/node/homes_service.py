@@ -15,9 +15,9 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.auth.member_gate import check_authorized, check_claim
-from orbit_net._cluster.node.homes.backup import actor_parts
-from orbit_net._cluster.node.homes.core import merge_states, names
-from orbit_net._cluster.node.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
+from orbit_net._cluster.homes.core import merge_states, names
+from orbit_net._cluster.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
+from orbit_net._cluster.node.backup.file import actor_parts
 from orbit_net._cluster.raft.state_machine import is_incremental
 from orbit_net._cluster.state.identity import IDENTITY
 from orbit_net._cluster.transactions.core.records import Stored
@@ -42,7 +42,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
-    from orbit_net._cluster.node.homes.core import View
+    from orbit_net._cluster.homes.core import View
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.proto.orbit.node import AcceptLossRequest, BackupRequest, GetHomesRequest, HandOverRequest, HomesView

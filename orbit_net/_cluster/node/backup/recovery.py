@@ -11,10 +11,10 @@ from secrets import randbits
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.etcd.fencing import decode_offset
+from orbit_net._cluster.homes.core import UNKNOWN, Home, Record, merge_states
+from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.core.commands import decode_request, encode_request
-from orbit_net._cluster.node.homes.actor_records import prepare_actors
-from orbit_net._cluster.node.homes.core import UNKNOWN, Home, Record, merge_states
-from orbit_net._cluster.node.homes.store import RecordStore
+from orbit_net._cluster.node.backup.actor_records import prepare_actors
 from orbit_net._cluster.node.store_record import record_identity
 from orbit_net._cluster.raft.commands import decode_command
 from orbit_net._cluster.raft.core.log import RaftLog
@@ -33,8 +33,8 @@ from orbit_net.transactions import DiskVoteLog
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
+    from orbit_net._cluster.node.backup.file import Backup, Section
     from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.node.homes.backup import Backup, Section
     from orbit_net.model import AddressableReference
 
 

@@ -16,9 +16,9 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._cluster.node.homes.core import MEMORY, HomesCore, Record, names, shards_of
-from orbit_net._cluster.node.homes.encoding import view_from_proto, view_to_proto
-from orbit_net._cluster.node.homes.store import RecordStore
+from orbit_net._cluster.homes.core import MEMORY, HomesCore, Record, names, shards_of
+from orbit_net._cluster.homes.encoding import view_from_proto, view_to_proto
+from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.transactions.custody import Custody
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.client import ChannelSettings
@@ -37,13 +37,14 @@ from orbit_net.proto.orbit.node.services import HomesServiceStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Mapping
+    from os import PathLike
 
-    from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.node.homes.core import View
+    from orbit_net._cluster.homes.core import View
     from orbit_net.client import Channel
     from orbit_net.model import AddressableReference
     from orbit_net.raft import RaftConsensus
+    from orbit_net.security import ClusterSecurity
     from orbit_net.transactions import TransactionId, TransactionNode
 
 
@@ -71,18 +72,27 @@ class HomeDirectory:
 
     custody: Custody
 
-    def __init__(self, config: NodeConfig, raft: RaftConsensus | None) -> None:
-        self.node_id = node = config.node_id
+    def __init__(
+        self,
+        node: NodeId,
+        peers: Mapping[str, str],
+        raft: RaftConsensus | None,
+        *,
+        joins: bool,
+        folder: str | PathLike[str] | None,
+        security: ClusterSecurity | None,
+    ) -> None:
+        self.node_id = node
         self.address = ""
         """Where others reach this node; empty before it listens."""
-        self._peers = {NodeId(name, node.namespace): address for name, address in config.peers.items()}
-        self.core = HomesCore(node, {node, *self._peers}, MEMORY, Record(), joins=config.node.joins)
+        self._peers = {NodeId(name, node.namespace): address for name, address in peers.items()}
+        self.core = HomesCore(node, {node, *self._peers}, MEMORY, Record(), joins=joins)
         self.failure: StorageError | None = None
         """The error that has ended the record's log."""
         self.verified = False
         self._raft = raft
-        self._store = None if config.folder is None else RecordStore(Path(config.folder))
-        security, settings = config.security, ChannelSettings()
+        self._store = None if folder is None else RecordStore(Path(folder))
+        settings = ChannelSettings()
         if security is not None:
             settings = security.introduced(node, settings)
         self.channels = ChannelFactory(settings=settings, tls=None if security is None else security.tls)

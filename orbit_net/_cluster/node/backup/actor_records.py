@@ -25,8 +25,8 @@ from orbit_net.proto.orbit.node import SnapshotHead
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from orbit_net._cluster.node.backup.file import Backup
     from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.node.homes.backup import Backup
     from orbit_net._cluster.state.etcd import StateKeys
     from orbit_net._cluster.state.store import Record
 

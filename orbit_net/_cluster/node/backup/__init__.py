@@ -1,0 +1,1 @@
+"""Cluster backups: their file format, and offline recovery of a node's data folder."""
