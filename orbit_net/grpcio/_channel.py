@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 import anyio
 from grpclib.const import Cardinality
 
+from orbit_net import sync
 from orbit_net._base.fork import reset_in_child
 from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.loop_bound import LoopBound
@@ -26,10 +27,10 @@ from orbit_net._rpc.sync.on_drop import Disarmed, OnDrop
 from orbit_net._rpc.sync.operation import Operation
 from orbit_net._rpc.sync.request_queue import RequestThread
 from orbit_net._rpc.sync.threads import Threads
+from orbit_net.client import Connectivity
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpcio import _interfaces as base
 from orbit_net.grpcio._common import describe, from_native
-from orbit_net.grpcio._core_channel import CoreChannel
 from orbit_net.grpcio._credentials import Security, security_of
 from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Ending, Exchange, Method
 from orbit_net.grpcio._grpcio_metadata import __version__
@@ -58,6 +59,36 @@ _LOOP_DELAY: Final = 2.0
 """Seconds after a deadline within which the loop has ended the call, unless it is blocked."""
 _CALLBACK_SECONDS: Final = 0.25
 """The longest time that the reader of a failed stream waits for the call's done callbacks."""
+_SCHEMES = ("dns:", "ipv4:", "ipv6:", "unix:", "unix-abstract:")
+
+
+class Target(str):
+    """A channel's target. Calling it returns the target's URI as bytes, like grpcio's ``target()``."""
+
+    __slots__ = ()
+
+    def __call__(self) -> bytes:
+        return (self if self.startswith(_SCHEMES) or "://" in self else f"dns:///{self}").encode()
+
+
+class CoreChannel(sync.Channel):
+    """A blocking channel that is also grpcio's ``channel._channel`` and ``multicallable._channel``."""
+
+    @property
+    def _channel(self) -> Self:
+        return self
+
+    @property
+    def target(self) -> Target:
+        return Target(super().target)
+
+    def check_connectivity_state(self, try_to_connect: bool) -> int:
+        """Return the number of the connectivity state. Raises :class:`ValueError` if the channel is closed."""
+        state = self.at_home()[1].state
+        if try_to_connect and state is Connectivity.IDLE:
+            self.connect()
+        number: int = ChannelConnectivity[state.name].value[0]
+        return number
 
 
 class _Callbacks:

@@ -13,7 +13,7 @@ from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2.header_block import HeaderBlock
 from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderEncoder, HeaderTemplate, list_size
 from orbit_net._rpc.server.request import metadata_of, read_request
-from orbit_net._rpc.server.web.head_cache import HeadCache
+from orbit_net._rpc.server.web.http1 import HeadCache
 from orbit_net.server import ServerSettings, current_call
 from support.echo import Echo
 from support.memory import in_memory

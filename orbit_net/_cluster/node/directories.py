@@ -46,10 +46,6 @@ class PeerDirectory(StaticNodeResolver):
         if not self.knows(info.id):
             self.add(replace(info, capabilities=_hosting(info.capabilities, self._types)))
 
-    def host_also(self, actor_type: str) -> None:
-        """Add an actor type to all nodes."""
-        self.host((*self._types, actor_type))
-
     async def publish_types(self) -> None:
         """Do nothing: a static directory has no registry to update."""
 

@@ -16,7 +16,6 @@ from orbit_net._base.validation import shown
 from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
 from orbit_net._cluster.node.kinds import Count, Factor, FilePath, InvalidVariable, Span, WrongValue
-from orbit_net._cluster.node.toml_places import lines_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -35,6 +34,9 @@ _PASTED: Final = re.compile(r"[\xa0\u200b\u2018\u2019\u201c\u201d]")
 """Spaces and quotation marks that come with text from web pages, and look like those of TOML."""
 _MAX_UNKNOWN: Final = 20
 """Unknown keys that are reported one by one: finding the nearest known key takes milliseconds."""
+_DEPTH: Final = 3
+"""Names in the longest path that an error points at: section, key, and name in a table."""
+_CLOSERS: Final = ("]", "}", '"""', "'''")
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,3 +215,42 @@ def _values(content: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], Any]]
                 yield (section, name), value
         else:
             yield (section,), inner
+
+
+def lines_of(text: str) -> dict[tuple[str, ...], int]:
+    """Return the line number of each table and key of a valid TOML file, by path.
+
+    A TOML statement ends at a line end unless a bracket or string is open, and can be parsed alone. So lines are
+    collected until tomllib accepts them.
+    """
+    found: dict[tuple[str, ...], int] = {}
+    table: tuple[str, ...] = ()
+    statement, begin = "", 0
+    for number, line in enumerate(text.split("\n"), 1):
+        begin = begin if statement else number
+        statement += f"{line}\n"
+        if begin != number and not any(closer in line for closer in _CLOSERS):
+            continue
+        try:
+            read = tomllib.loads(statement)
+        except tomllib.TOMLDecodeError:
+            continue
+        paths = list(_paths(read))
+        if statement.lstrip().startswith("[") and paths:
+            table = paths[-1]
+            paths = [table]
+        else:
+            paths = [(*table, *path) for path in paths]
+        for path in paths:
+            found.setdefault(path, begin)
+        statement = ""
+    return found
+
+
+def _paths(value: Any, depth: int = _DEPTH) -> Iterator[tuple[str, ...]]:
+    """Yield the path of each value, each table before its entries."""
+    if depth and isinstance(value, dict):
+        for name, inner in value.items():
+            yield (name,)
+            for path in _paths(inner, depth - 1):
+                yield (name, *path)

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.permissions import DIRECTORY, FILE, warn_of_readers
-from orbit_net._cluster.wal.exclusion import exclude_others
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,6 +18,26 @@ if TYPE_CHECKING:
 
 
 _log: Final = logging.getLogger("orbit_net.disk")
+try:
+    import fcntl
+except ImportError:  # Windows
+    import msvcrt
+
+    def exclude_others(descriptor: int) -> None:
+        """Lock an open file until it is closed. Raises :class:`BlockingIOError` while another process has it."""
+        os.lseek(descriptor, 0, os.SEEK_SET)
+        try:
+            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)  # type: ignore[attr-defined] # one byte, which need not exist
+        except OSError as error:
+            if error.errno in (errno.EACCES, errno.EDEADLK):
+                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None
+            raise
+
+else:
+
+    def exclude_others(descriptor: int) -> None:
+        """Lock an open file until it is closed. Raises :class:`BlockingIOError` while another process has it."""
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def full_sync(descriptor: int) -> None:

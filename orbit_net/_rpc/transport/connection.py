@@ -8,11 +8,12 @@ and all open streams fail.
 from __future__ import annotations
 
 import logging
+from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 from math import inf
 from time import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 from grpclib.const import Status
@@ -42,17 +43,15 @@ from orbit_net._rpc.http2 import (
 from orbit_net._rpc.http2.keepalive import TOO_MANY_PINGS, PingStrikes, ServerKeepaliveSettings
 from orbit_net._rpc.http2.peer_timeouts import PatienceSettings
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
-from orbit_net._rpc.transport.late_answers import LateAnswers
 from orbit_net._rpc.transport.loss import LOST, describe_loss
-from orbit_net._rpc.transport.recurring_tasks import RecurringTasks
 from orbit_net._rpc.transport.redaction import quiet_hpack
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
-from orbit_net._rpc.transport.stream import Failure, Stream, reset_failure
+from orbit_net._rpc.transport.stream import Failure, LateAnswers, Stream, reset_failure
 from orbit_net._rpc.transport.writer import Writer
 from orbit_net.errors import ConnectionLost, InternalError, OrbitError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Coroutine, Sequence
 
     from anyio import TypedAttributeProvider
     from anyio.abc import ByteStream
@@ -536,3 +535,17 @@ class Connection:
         state = "closed" if self.closed else "ending" if self._ending else "draining" if not self.usable else "open"
         side = "client" if self.wire.client else "server"
         return f"<Connection {side} {self.peer} {state}, {len(self._streams)} streams>"
+
+
+class RecurringTasks:
+    """Starts tasks in the context in which this was created, not in that of the call that wakes the connection."""
+
+    __slots__ = ("_context", "_tasks")
+
+    def __init__(self, tasks: Tasks) -> None:
+        self._tasks = tasks
+        self._context = copy_context()
+
+    def begin(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Start or restart a task. Does not block."""
+        self._context.copy().run(self._tasks.start_soon, task)

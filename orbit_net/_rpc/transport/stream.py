@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from grpclib.const import Status
 
+    from orbit_net._rpc.http2 import Connection as Wire
     from orbit_net._rpc.http2.header_block import Field, HeaderBlock
     from orbit_net._rpc.http2.hpack import HeaderTemplate
     from orbit_net._rpc.transport.connection import Connection
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 _BURST: Final = 64
 """Buffered messages that a task may consume before it yields to the event loop."""
+_MAX_TRACKED: Final = 1_024
+"""The number of abandoned streams tracked per connection. Most never get a response."""
 
 
 @set_module("orbit_net.net")
@@ -359,3 +362,46 @@ def reset_failure(error_code: int) -> Failure:
     return Failure(
         status_from_reset(error_code), f"the peer reset the call with {name}", error_code, unprocessed=refused
     )
+
+
+class LateAnswers:
+    """Reports responses that were in flight when their streams were reset.
+
+    Invariant: the stream IDs here equal ``wire.state.awaited``.
+    """
+
+    __slots__ = ("_awaited", "_by_id")
+
+    def __init__(self, wire: Wire) -> None:
+        self._by_id: dict[int, Callable[[HeaderBlock], None]] = {}
+        self._awaited = wire.state.awaited
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def add(self, stream: Stream, on_answer: Callable[[HeaderBlock], None]) -> None:
+        """Release an abandoned stream, and call ``on_answer(trailers)`` if its response still arrives.
+
+        The callback runs in the reader and must not block.
+        """
+        # Only such responses show that a cancelled hedge made the server do the work twice.
+        still_open = not stream.ended and stream.failure is None
+        stream.release()
+        if still_open:
+            if len(self._by_id) >= _MAX_TRACKED:
+                self._take(next(iter(self._by_id)))
+            self._by_id[stream.id] = on_answer
+            self._awaited.add(stream.id)
+
+    def answered(self, stream_id: int, trailers: HeaderBlock) -> None:
+        """Handle the late trailers of a stream."""
+        on_answer = self._take(stream_id)
+        if on_answer is not None:
+            on_answer(trailers)
+
+    def _take(self, stream_id: int) -> Callable[[HeaderBlock], None] | None:
+        self._awaited.discard(stream_id)
+        return self._by_id.pop(stream_id, None)
+
+    def __repr__(self) -> str:
+        return f"<LateAnswers {len(self._by_id)} streams>"

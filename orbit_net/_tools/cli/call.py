@@ -12,15 +12,13 @@ import typer
 from google.rpc.status_pb2 import Status as RpcStatus  # type: ignore[import-untyped]
 
 from orbit_net._rpc.http2.metadata import encode_binary
-from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
 from orbit_net._tools.cli.failure import RPC_STATUS, Failure, print_lines, status_lines
 from orbit_net._tools.cli.option import option
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net._tools.cli.requests import requests_in
 from orbit_net._tools.cli.schema import DescribedMethod, Schema, SchemaOptions, find_method, open_schema
-from orbit_net._tools.cli.schema.message_bytes import parsed
-from orbit_net._tools.cli.schema.message_formats import JsonFormat, MessageFormat, TextFormat
-from orbit_net._tools.cli.wire_codec import WireCodec
+from orbit_net._tools.cli.schema.message_formats import JsonFormat, MessageFormat, TextFormat, parsed
 from orbit_net.client import ClientStream, MetadataLike
 from orbit_net.errors import RpcError
 

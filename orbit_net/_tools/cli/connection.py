@@ -5,6 +5,7 @@ import re
 from base64 import b64decode
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -14,6 +15,7 @@ from grpclib.metadata import Deadline
 from orbit_net._tools.cli.failure import Failure
 from orbit_net._tools.cli.option import option
 from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig
+from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import split_scheme
 
@@ -134,3 +136,19 @@ def _variable(found: re.Match[str]) -> str:
         return os.environ[found[1]]
     except KeyError:
         raise Failure(f"a header needs the environment variable {found[1]}, which is not set", 2) from None
+
+
+class WireCodec:
+    """Passes ``bytes`` through unchanged, and delegates generated message classes to :class:`Codec`."""
+
+    def encode(self, message: Any, kind: Any) -> bytes:
+        """Return the bytes of a message."""
+        return message if isinstance(message, bytes) else self._classes.encode(message, kind)
+
+    def decode(self, data: bytes, kind: Any) -> Any:
+        """Return the message in ``data``."""
+        return data if kind is bytes else self._classes.decode(data, kind)
+
+    @cached_property
+    def _classes(self) -> Codec:
+        return Codec()

@@ -5,9 +5,13 @@ from __future__ import annotations
 import codecs
 import io
 import sys
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.failure import Failure
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _HANDLER: Final = "orbit_net.ascii"
 _STAND_INS: Final = dict(zip("–µ·▼▲↓↑█▉▊▋▌▍▎▏", "-u|v^v^#####|||", strict=True)) | {"…": "...", "≤": "<="}
@@ -44,3 +48,9 @@ def argument_text(argument: str) -> str:
         return argument.encode("utf-8", "surrogateescape").decode()
     except UnicodeError as error:
         raise Failure("an argument is neither in the locale's encoding nor in UTF-8", 2) from error
+
+
+def readable(dump: Callable[[bool], str]) -> str:
+    """Return what ``dump(ensure_ascii)`` gives: in ASCII if it has control characters or the output is not UTF-8."""
+    text = dump(False)
+    return text if is_unicode_output() and printable(text, "\n") == text else dump(True)

@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._tools.cli.application import COMMANDS
-from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
 from orbit_net._tools.cli.failure import Failure
 from orbit_net._tools.cli.option import add_options, options_in
-from orbit_net._tools.cli.wire_codec import WireCodec
 from orbit_net.client import Stub
 from orbit_net.errors import RpcError
 from orbit_net.status import Status

@@ -1,22 +1,26 @@
 """``orbit-net kv``: read, write and watch keys in the cluster's key space or in etcd, like etcdctl."""
 
+from __future__ import annotations
+
+import re
+import shlex
 import sys
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import anyio
 import typer
 
 from orbit_net._cluster.directory.etcd.client import end_of
-from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_output import print_json, print_pair, print_pairs
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import Failure
 from orbit_net._tools.cli.option import option
-from orbit_net._tools.cli.parameters import Json
-from orbit_net._tools.cli.txn_text import read_txn
 from orbit_net.proto.etcdserverpb import (
+    Compare,
+    CompareCompareResult,
+    CompareCompareTarget,
     DeleteRangeRequest,
     DeleteRangeResponse,
     PutRequest,
@@ -25,6 +29,8 @@ from orbit_net.proto.etcdserverpb import (
     RangeRequestSortOrder,
     RangeRequestSortTarget,
     RangeResponse,
+    RequestOp,
+    TxnRequest,
     TxnResponse,
     WatchCreateRequest,
     WatchRequest,
@@ -32,10 +38,34 @@ from orbit_net.proto.etcdserverpb import (
 )
 from orbit_net.proto.etcdserverpb.services import KvStub, WatchStub
 
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit_net._tools.cli.connection import ConnectionOptions
+    from orbit_net._tools.cli.parameters import Json
+
 app = typer.Typer(no_args_is_help=True, help="Read, write and watch the keys of a cluster or of etcd.")
 
 Key = Annotated[str, typer.Argument(metavar="KEY", show_default=False)]
 """The type of the parameter ``name``; the connection has a ``key`` of its own."""
+_COMPARE: Final = re.compile(r'(\w+)\((?:"((?:[^"\\]|\\.)*)"|([^()"]+))\)\s*(=|!=|<|>)\s*(?:"((?:[^"\\]|\\.)*)"|(\S+))')
+_RESULTS: Final = {
+    "=": CompareCompareResult.EQUAL,
+    "!=": CompareCompareResult.NOT_EQUAL,
+    "<": CompareCompareResult.LESS,
+    ">": CompareCompareResult.GREATER,
+}
+_TARGETS: Final = {
+    "value": (CompareCompareTarget.VALUE, "value"),
+    "val": (CompareCompareTarget.VALUE, "value"),
+    "version": (CompareCompareTarget.VERSION, "version"),
+    "ver": (CompareCompareTarget.VERSION, "version"),
+    "create": (CompareCompareTarget.CREATE, "create_revision"),
+    "c": (CompareCompareTarget.CREATE, "create_revision"),
+    "mod": (CompareCompareTarget.MOD, "mod_revision"),
+    "m": (CompareCompareTarget.MOD, "mod_revision"),
+    "lease": (CompareCompareTarget.LEASE, "lease"),
+}
 
 
 class Order(StrEnum):
@@ -55,7 +85,7 @@ class SortBy(StrEnum):
     VALUE = "value"
 
 
-_TARGETS = dict(zip(SortBy, RangeRequestSortTarget, strict=True))
+_COMPARED = dict(zip(SortBy, RangeRequestSortTarget, strict=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -280,3 +310,60 @@ def _print_put(answer: PutResponse) -> None:
 def _print_deleted(answer: DeleteRangeResponse) -> None:
     print(answer.deleted)
     print_pairs(answer.prev_kvs)
+
+
+def read_txn(lines: Iterable[str]) -> TxnRequest:
+    """Parse a transaction. Raises :class:`Failure` with the invalid line."""
+    parts: list[list[str]] = [[], [], []]
+    number = 0
+    for line in map(str.strip, lines):
+        if line:
+            parts[number].append(line)
+        elif number == 2:
+            break
+        else:
+            number += 1
+    return TxnRequest(
+        compare=[_compare(line) for line in parts[0]],
+        success=[_operation(line) for line in parts[1]],
+        failure=[_operation(line) for line in parts[2]],
+    )
+
+
+def _compare(line: str) -> Compare:
+    found = _COMPARE.fullmatch(line)
+    if found is None or found[1] not in _COMPARED:
+        raise Failure(
+            f"""invalid condition {line!r}: expected value("key") = "text", or version, create, mod, lease""", 2
+        )
+    target, field = _COMPARED[found[1]]
+    key, text = _unquoted(found[2], found[3]), _unquoted(found[5], found[6])
+    wanted: Any = text.encode()
+    if field != "value":
+        try:
+            wanted = int(text, 16 if field == "lease" else 10)
+        except ValueError:
+            raise Failure(f"the condition {line!r} needs a number, not {text!r}", 2) from None
+    return Compare(result=_RESULTS[found[4]], target=target, key=key.encode(), **{field: wanted})
+
+
+def _unquoted(quoted: str | None, bare: str | None) -> str:
+    return re.sub(r"\\(.)", r"\1", quoted) if quoted is not None else (bare or "").strip()
+
+
+def _operation(line: str) -> RequestOp:
+    try:
+        words = shlex.split(line)
+    except ValueError as error:
+        raise Failure(f"invalid operation {line!r}: {error}", 2) from None
+    prefix = "--prefix" in words
+    match [word for word in words if word != "--prefix"]:
+        case ["put", key, value] if not prefix:
+            return RequestOp(request_put=PutRequest(key=key.encode(), value=value.encode()))
+        case ["get", key]:
+            end = end_of(key.encode()) if prefix else b""
+            return RequestOp(request_range=RangeRequest(key=key.encode(), range_end=end))
+        case ["del", key]:
+            end = end_of(key.encode()) if prefix else b""
+            return RequestOp(request_delete_range=DeleteRangeRequest(key=key.encode(), range_end=end))
+    raise Failure(f"invalid operation {line!r}: expected put KEY VALUE, get KEY [--prefix] or del KEY [--prefix]", 2)

@@ -3,10 +3,9 @@
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
 from orbit_net._tools.cli.failure import Failure
 from orbit_net._tools.cli.schema import Schema, SchemaOptions, open_schema
-from orbit_net._tools.cli.wire_codec import WireCodec
 
 Answer = TypeVar("Answer")
 

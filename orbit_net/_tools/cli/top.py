@@ -1,8 +1,12 @@
 """``orbit-net top``: an interactive live view of a cluster in the terminal."""
 
+from __future__ import annotations
+
+import os
+import re
 import sys
 from dataclasses import replace
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any, Final, Self
 
 import anyio
 import typer
@@ -12,18 +16,40 @@ from rich.live import Live
 from orbit_net._tools.cli import status
 from orbit_net._tools.cli.cluster import Screen, View
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
-from orbit_net._tools.cli.cluster.keyboard import Keyboard
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.overview import overview
 from orbit_net._tools.cli.cluster.picture import Picture
 from orbit_net._tools.cli.cluster.view import KEYS
-from orbit_net._tools.cli.cluster.watch import ClusterWatch
-from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.parameters import Json
 from orbit_net._tools.cli.signals import stopping
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._tools.cli.cluster.watch import ClusterWatch
+    from orbit_net._tools.cli.connection import ConnectionOptions
+    from orbit_net._tools.cli.parameters import Json
 
 _PAUSE = 0.05
 """The minimum seconds between redraws: many nodes may respond at the same time."""
+_SEQUENCE: Final = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]|\x1bO.|.", re.DOTALL)
+"""A key that is no letter sends a control sequence (ECMA-48, section 5.4), or one of a VT100's keypad."""
+_NAMES: Final[Mapping[bytes, str]] = {
+    b"\x1b[A": "up",
+    b"\x1bOA": "up",
+    b"\x1b[B": "down",
+    b"\x1bOB": "down",
+    b"\x1b[C": "right",
+    b"\x1bOC": "right",
+    b"\x1b[D": "left",
+    b"\x1bOD": "left",
+    b"\x1b[5~": "page up",
+    b"\x1b[6~": "page down",
+    b"\r": "enter",
+    b"\n": "enter",
+    b"\x1b": "escape",
+    b"\x7f": "backspace",
+    b"\x08": "backspace",
+}
 
 
 def run(
@@ -112,3 +138,50 @@ class _Display:
     def _picture(self) -> Picture:
         view = self._view
         return Picture(self._screen(), KEYS, chosen="" if view.inside else view.chosen, first=view.line)
+
+
+def keys_in(data: bytes) -> list[str]:
+    """Return the keys that a terminal has sent: letters as themselves, others by name; unknown ones are left out."""
+    found = (_NAMES.get(key, key.decode("ascii", "replace")) for key in _SEQUENCE.findall(data))
+    return [key for key in found if key in _NAMES.values() or (len(key) == 1 and key.isascii() and key.isprintable())]
+
+
+class Keyboard:
+    """A context manager that puts the terminal into cbreak mode: keys are read immediately and not echoed.
+
+    Without :mod:`termios` (Windows), no keys are read, and only Ctrl-C ends the program.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._before: list[Any] | None = None
+
+    def __enter__(self) -> Self:
+        try:
+            import termios  # noqa: PLC0415 - not everywhere
+            import tty  # noqa: PLC0415
+        except ModuleNotFoundError:
+            return self
+        self._before = termios.tcgetattr(self._descriptor)
+        tty.setcbreak(self._descriptor)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._before is not None:
+            import termios  # noqa: PLC0415 - as above
+
+            termios.tcsetattr(self._descriptor, termios.TCSADRAIN, self._before)
+
+    async def read(self) -> list[str]:
+        """Wait for key presses. An empty list means that the terminal was closed."""
+        if self._before is None:
+            await anyio.sleep_forever()
+        while True:
+            await anyio.wait_readable(self._descriptor)
+            try:
+                data = os.read(self._descriptor, 1_024)
+            except OSError:
+                data = b""
+            keys = keys_in(data)
+            if keys or not data:
+                return keys

@@ -8,7 +8,7 @@ from grpclib.exceptions import GRPCError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.keyspace.core import sorted_keys as blocks
+from orbit_net._cluster.keyspace.core import mvcc as blocks
 from orbit_net._cluster.keyspace.core.commands import decode_request, encode_request
 from orbit_net._cluster.keyspace.core.request_checks import check_txn
 from orbit_net._cluster.keyspace.core.sorted_keys import SortedKeys

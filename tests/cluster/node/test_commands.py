@@ -21,8 +21,8 @@ from anyio.from_thread import start_blocking_portal
 
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.node.keys import KEYS
+from orbit_net._cluster.node.program import notify, watchdog_pause
 from orbit_net._cluster.node.reloader import changes, run_reloading
-from orbit_net._cluster.node.systemd import notify, watchdog_pause
 from orbit_net.cli import main
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import NodeId

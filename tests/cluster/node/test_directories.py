@@ -111,5 +111,5 @@ async def test_peer_directory_adds_the_local_node_and_assumes_uniform_actor_type
         "a": ("Book",),
         "b": ("Book",),
     }
-    directory.host_also("Film")
+    directory.host(["Book", "Film"])
     assert await directory.resolve_addressable(reference("Film")) in (NODE.id, NodeId("b"))

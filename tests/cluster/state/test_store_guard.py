@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._cluster.node import store_guard, store_health
+from orbit_net._cluster.node import store_guard
 from orbit_net._cluster.node.state import new_store
 from orbit_net._cluster.node.store_record import recorded_identity
 from orbit_net._cluster.node.store_rules import WrongStore
@@ -477,7 +477,7 @@ async def test_outage_is_shown_with_its_cause_and_only_a_long_one_affects_readin
             await until(lambda: "refused" in "".join(health(node).degraded()))
             assert is_ready(node)
             assert metric(node, "orbit.state.store.failing") == {("unavailable",): 1}
-            monkeypatch.setattr(store_health, "_TOLERATED", 0.1)
+            monkeypatch.setattr(store_guard, "_TOLERATED", 0.1)
             await until(lambda: not is_ready(node))
             code, shown = await status()
             assert (code, shown.count("the state store is unavailable"), "s3cret" in shown) == (1, 1, False)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._cluster.node.store_health import StoreHealth
+from orbit_net._cluster.node.store_guard import StoreHealth
 from orbit_net._cluster.node.store_rules import StoreClaim, WrongStore, check_peers, check_record
 from orbit_net._cluster.state.identity import Identity, decode_identity
 from orbit_net.errors import StorageError

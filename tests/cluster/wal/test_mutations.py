@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._cluster.wal import directory, record_log, recovery, segment
+from orbit_net._cluster.wal import directory, record_log, segment
 from orbit_net._cluster.wal.checkpoint import CheckpointWriter
 from orbit_net._cluster.wal.record_log import RecordLog
 from orbit_net._cluster.wal.segment import Segment
@@ -65,23 +65,29 @@ MUTANTS = {
     "a segment is not named before it is written": (order, RecordLog, "_roll", "self._replace_manifest(", "dict("),
     "a new name is not durable": (order, directory.LogDirectory, "replace", "self.sync()", "pass"),
     "the parent of a directory is not synced": (order, directory, "_make", "files.sync_directory(path.parent)", "pass"),
-    "a checksum is not compared": (flips, recovery, "read_batch", "zlib.crc32(content, checksum) == expected and", ""),
-    "any last record may be torn": (flips, recovery, "read_batch", "= not data[end - 1] or", "= True or"),
-    "every damaged head may be torn": (flips, recovery, "read_batch", "unwritten and not", "not"),
+    "a checksum is not compared": (
+        flips,
+        record_log,
+        "read_batch",
+        "zlib.crc32(content, checksum) == expected and",
+        "",
+    ),
+    "any last record may be torn": (flips, record_log, "read_batch", "= not data[end - 1] or", "= True or"),
+    "every damaged head may be torn": (flips, record_log, "read_batch", "unwritten and not", "not"),
     "zeros that were written are taken for a gap": (flips, segment, "pack_batch", "if mask:", "if False:"),
     "whole records may be missing at the end": (truncated, record_log, "recover", "number < mark.number", "False"),
     "the mark is not raised": (truncated, RecordLog, "_acknowledge", "self.number", "0"),
     "torn records are refused": (torn, record_log, "recover", "batch.torn and", "False and"),
-    "only the end may be unwritten": (sectors, recovery, "read_batch", "_has_gap(data, start, end)", "False"),
+    "only the end may be unwritten": (sectors, record_log, "read_batch", "_has_gap(data, start, end)", "False"),
     "a lost manifest begins a new log": (missing, RecordLog, "_create", "mark.generation or any", "None and any"),
     "an old manifest is as good": (
         old_manifest,
-        recovery,
+        record_log,
         "_check_files",
         "mark.generation > manifest.generation",
         "False",
     ),
-    "a segment behind the last one is not seen": (old, recovery, "_check_files", "directory.size(name)", "False"),
+    "a segment behind the last one is not seen": (old, record_log, "_check_files", "directory.size(name)", "False"),
     "segments go that are needed": (compaction, RecordLog, "_adopt", "segments[1].first <= first", "True"),
     "a checkpoint is named before it is durable": (order, CheckpointWriter, "finish", "self._file.sync()", "pass"),
 }

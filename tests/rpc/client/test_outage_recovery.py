@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-import orbit_net._rpc.client.pool.probe as probe_module
+import orbit_net._rpc.client.pool.endpoint as probe_module
 from orbit_net.client import (
     BackoffPolicy,
     BreakerPolicy,

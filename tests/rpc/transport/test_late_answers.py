@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from orbit_net._rpc.transport.late_answers import LateAnswers
+from orbit_net._rpc.transport.stream import LateAnswers
 
 
 def stream(number, *, ended=False, failure=None):

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._tools.cli.json_documents import Document, JsonDocuments
+from orbit_net._tools.cli.schema.message_formats import Document, JsonDocuments
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text('a"\\{}[]\n é😀'),

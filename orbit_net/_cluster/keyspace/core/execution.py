@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import operator
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.keyspace.core.comparison import holds
 from orbit_net._cluster.keyspace.core.errors import KEY_NOT_FOUND
 from orbit_net._cluster.keyspace.core.key_range import bounds
 from orbit_net._cluster.keyspace.core.mvcc import STEP
 from orbit_net._cluster.keyspace.core.range_query import read_range
 from orbit_net.proto.etcdserverpb import (
+    CompareCompareResult,
+    CompareCompareTarget,
     DeleteRangeResponse,
     PutResponse,
     ResponseHeader,
@@ -23,16 +25,30 @@ from orbit_net.proto.etcdserverpb import (
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Iterator
+    from collections.abc import Callable, Generator, Iterable, Iterator
 
     from orbit_net._cluster.keyspace.core.leases import Leases
     from orbit_net._cluster.keyspace.core.mvcc import MvccStore
-    from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
+    from orbit_net.proto.etcdserverpb import Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 
 
 Result = TypeVar("Result")
 Steps: TypeAlias = "Generator[int, None, Result]"
 """Work that can be suspended: yields the number of keys of each step, and returns the result."""
+_RESULTS: Final[dict[CompareCompareResult, Callable[[Any, Any], bool]]] = {
+    CompareCompareResult.EQUAL: operator.eq,
+    CompareCompareResult.GREATER: operator.gt,
+    CompareCompareResult.LESS: operator.lt,
+    CompareCompareResult.NOT_EQUAL: operator.ne,
+}
+_FIELDS: Final = {
+    CompareCompareTarget.VERSION: "version",
+    CompareCompareTarget.CREATE: "create_revision",
+    CompareCompareTarget.MOD: "mod_revision",
+    CompareCompareTarget.VALUE: "value",
+    CompareCompareTarget.LEASE: "lease",
+}
+_ABSENT: Final = KeyValue()
 
 
 def complete(steps: Steps[Result]) -> Result:
@@ -167,3 +183,26 @@ class _Branch:
         for operation, inner in self.chosen:
             inside: Iterable[RequestOp] = (operation,) if inner is None else inner.operations()
             yield from inside
+
+
+def holds(versions: MvccStore, compare: Compare) -> bool:
+    """Return whether a comparison holds for every key in its range.
+
+    A missing key has version, revisions and lease 0, and fails every comparison of its value.
+    """
+    if compare.range_end:
+        pairs = versions.range(*bounds(compare.key, compare.range_end))
+    else:
+        pair = versions.get(compare.key)
+        pairs = [] if pair is None else [pair]
+    field, result = _FIELDS.get(compare.target), _RESULTS.get(compare.result)
+    if not pairs:
+        if field == "value":
+            return False
+        pairs = [_ABSENT]
+    if field is None or result is None:  # from a later protocol version; etcd treats both as true
+        return True
+    wanted = getattr(compare, field)
+    if wanted is None:  # an omitted zero value
+        wanted = b"" if field == "value" else 0
+    return all(result(getattr(pair, field), wanted) for pair in pairs)

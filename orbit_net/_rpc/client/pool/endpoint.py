@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -11,13 +12,17 @@ import anyio
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.client.call_counters import CallStats
+from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.pool.breaker import CircuitBreaker
-from orbit_net._rpc.client.pool.probe import Prober
 from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
 from orbit_net._rpc.client.pool.traffic import EndpointTraffic
+from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.transport.redaction import without_credentials
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.client.channel import Channel
     from orbit_net._rpc.client.pool.breaker import BreakerState
     from orbit_net._rpc.client.pool.context import PoolContext
@@ -27,6 +32,12 @@ _UNKNOWN_CAPACITY: Final = 100
 """The stream limit that is assumed until one connection knows it. Otherwise each early call would open a connection."""
 MAX_AGE: Final = 3_600.0
 """Seconds after which a connection takes no new calls, so that DNS changes take effect."""
+_log = logging.getLogger("orbit_net.client.pool.connection_pool")
+
+MAX_UNUSED: Final = 600.0
+"""Seconds after the last call at which probing stops: the endpoint may be gone for good."""
+_SLACK: Final = 1.0
+"""Seconds that a probe waits in addition to the connect timeout."""
 
 
 class Member:
@@ -201,3 +212,60 @@ def _on_breaker_change(name: str, before: BreakerState, after: BreakerState) -> 
         from orbit_net._rpc.client.state_stats import emit_breaker  # noqa: PLC0415 - lazy import
 
         emit_breaker(without_credentials(name), before, after)
+
+
+class Prober:
+    """Connects to an endpoint each time its isolation ends, until that succeeds or the endpoint is unused.
+
+    Success only leaves the circuit half-open; calls must close it.
+    """
+
+    def __init__(
+        self, breaker: CircuitBreaker, channel: Callable[[], Channel | None], clock: Callable[[], float], limit: float
+    ) -> None:
+        self.wanted_at = clock()
+        """The time of the last call, whether or not the breaker allowed it."""
+        self._breaker = breaker
+        self._channel = channel
+        self._clock = clock
+        self._limit = limit + _SLACK
+        self._runs = False
+
+    def begin(self, tasks: Tasks) -> None:
+        """Start probing while the circuit is open, unless already doing so. Does not block."""
+        if not self._runs:
+            self._runs = True
+            tasks.start_soon(self._run)
+
+    async def _run(self) -> None:
+        # This task inherited the context of the failed call, whose deadline must not apply.
+        inherited_deadline.set(None)
+        try:
+            while (wait := self._breaker.isolated(self._clock())) is not None:
+                await anyio.sleep(wait)
+                began = self._clock()
+                if began - self.wanted_at > MAX_UNUSED:
+                    return
+                ticket = self._breaker.begin(began)
+                channel = None if ticket is None else self._channel()
+                if ticket is None or channel is None:
+                    continue
+                # Not succeeded(): accepting a connection does not prove that calls work.
+                if await self._reaches(channel):
+                    _log.info("%s is reachable again", channel.target)
+                    self._breaker.abandoned(ticket)
+                else:
+                    self._breaker.failed(ticket, began)
+        finally:
+            self._runs = False
+
+    async def _reaches(self, channel: Channel) -> bool:
+        channel.connect_now()
+        state = channel.state
+        with anyio.move_on_after(self._limit):
+            while state in (Connectivity.IDLE, Connectivity.CONNECTING):
+                state = await channel.wait_for_state_change(state)
+        return state is Connectivity.READY
+
+    def __repr__(self) -> str:
+        return f"<Prober {'running' if self._runs else 'idle'}>"

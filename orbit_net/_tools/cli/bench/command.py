@@ -1,34 +1,45 @@
 """The command ``orbit-net bench``, which load-tests a gRPC method."""
 
+from __future__ import annotations
+
 import json as json_format
+import sys
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import anyio
 import typer
 from rich.console import Console
+from rich.live import Live
+from rich.text import Text
 
 from orbit_net._tools.cli.bench.page import page
-from orbit_net._tools.cli.bench.progress import show_progress
 from orbit_net._tools.cli.bench.report import BenchmarkReport
-from orbit_net._tools.cli.bench.summary import summary_lines
-from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.bench.summary import bar, summary_lines
+from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
 from orbit_net._tools.cli.encoding import is_unicode_output
 from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.figures import count, latency, rate
 from orbit_net._tools.cli.option import option
-from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net._tools.cli.requests import requests_in
 from orbit_net._tools.cli.schema import DescribedMethod, SchemaOptions, find_method, open_schema
 from orbit_net._tools.cli.schema.message_formats import JsonFormat
 from orbit_net._tools.cli.signals import stopping
-from orbit_net._tools.cli.wire_codec import WireCodec
 from orbit_net.benchmark import LoadSettings, RepeatedCall, Run, StreamLimits
-from orbit_net.client import Channel
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+    from pathlib import Path
+
+    from orbit_net._tools.cli.parameters import Json, Target
+    from orbit_net.client import Channel
+
+_INTERVAL: Final = 0.25
+"""Seconds between updates; each takes CPU time from the benchmark."""
 
 
 class ReportFormat(StrEnum):
@@ -186,3 +197,30 @@ def _write(report: BenchmarkReport, output: Path) -> None:
         output.write_text(f"{_text(report, form)}\n", encoding="utf-8")
     except OSError as error:
         raise Failure(f"{output} cannot be written: {error.strerror}") from error
+
+
+def progress_line(run: Run) -> Text:
+    """Return the progress line of a run."""
+    load, results, elapsed = run.load, run.results, run.elapsed
+    done = results.count
+    share = max(done / load.most, 0.0 if load.duration is None else min(elapsed / load.duration, 1.0))
+    line = Text(f"{count(done)} calls, {rate(done / elapsed if elapsed else 0.0)} a second, {latency(elapsed)}  ")
+    line.append(f"{share:4.0%} ").append(bar(share), "cyan")
+    errors = results.errors.total()
+    return line.append(f"  {count(errors)} errors", "red") if errors else line
+
+
+@contextmanager
+def show_progress(run: Run) -> Iterator[Callable[[], Coroutine[Any, Any, None]]]:
+    """Yield a task that updates a transient progress line on standard error, if that is a terminal."""
+    if not sys.stderr.isatty():
+        yield anyio.sleep_forever
+        return
+    with Live(console=Console(stderr=True), auto_refresh=False, transient=True) as live:
+
+        async def show() -> None:
+            while True:
+                live.update(progress_line(run), refresh=True)
+                await anyio.sleep(_INTERVAL)
+
+        yield show

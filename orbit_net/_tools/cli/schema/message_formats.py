@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from json import JSONDecodeError
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from google.protobuf import json_format, text_format  # type: ignore[import-untyped]
+from google.protobuf.descriptor import FieldDescriptor  # type: ignore[import-untyped]
+from google.protobuf.descriptor_pb2 import FileDescriptorProto  # type: ignore[import-untyped]
+from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 
 from orbit_net._base.log.escape import printable
+from orbit_net._tools.cli.encoding import readable
 from orbit_net._tools.cli.failure import Failure
-from orbit_net._tools.cli.json_documents import Document, JsonDocuments
-from orbit_net._tools.cli.readable_json import readable
-from orbit_net._tools.cli.schema.any_values import reveal
 from orbit_net._tools.cli.schema.schema import nearest
+from orbit_net.errors import RpcError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,6 +28,12 @@ _TYPE: Final = re.compile(r'"@type"\s*:\s*"(?:[^"]*/)?([\w.]+)"')
 _UNKNOWN_FIELD: Final = re.compile(r'Message type "([\w.]+)" has no field named "([^"]*)"')
 _UNKNOWN_TYPE: Final = re.compile(r"descriptor by type_url: (?:\S*/)?(\w+(?:\.\w+)*)")
 _FAILED_FIELD: Final = re.compile(r"Failed to parse (\w+) field")
+_BLANK: Final = re.compile(r"[ \t\r\n]*")
+_MARK: Final = re.compile(r'["\[\]{}]')
+_IN_TEXT: Final = re.compile(r'["\\]')
+_WORD: Final = re.compile(r'[^ \t\r\n"\[\]{}]+')
+_UNKNOWN: Final = "orbit_net.cli.Unknown"
+_MAX_DEPTH: Final = 100
 
 
 class MessageFormat(Protocol):
@@ -148,3 +157,144 @@ class TextFormat:
 def _failure_at(document: Document, at: int, text: str) -> Failure:
     line, column = document.place(at)
     return Failure(f"the request, line {line}, column {column}: {text}")
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """The text of one document, and the line and column (from 1) at which it starts in the input."""
+
+    text: str
+    line: int = 1
+    column: int = 1
+
+    def place(self, at: int) -> tuple[int, int]:
+        """Return the input line and column of the character at index ``at``."""
+        before = self.text[:at]
+        lines = before.count("\n")
+        return self.line + lines, (len(before) - before.rfind("\n") if lines else self.column + at)
+
+
+class JsonDocuments:
+    """Finds the boundaries of JSON documents. Invalid JSON is kept in one piece, so that the parser reports it."""
+
+    def __init__(self) -> None:
+        self._text = ""
+        self._at = 0  # the text before this index has been scanned
+        self._depth = 0
+        self._is_in_text = False
+        self._line = self._column = 1
+
+    def feed(self, text: str, *, is_last: bool = False) -> Iterator[Document]:
+        """Yield the documents that end in ``text``; with ``is_last``, also any incomplete remainder."""
+        self._text += text
+        while self._find_end(is_last=is_last):
+            yield self._cut()
+        if is_last and self._text:
+            self._at = len(self._text)
+            yield self._cut()
+
+    def _find_end(self, *, is_last: bool) -> bool:
+        """Advance ``_at`` to the end of a document or of the text, and return whether a document ended."""
+        if not self._at:
+            self._drop(_BLANK.match(self._text).end())  # type: ignore[union-attr]  # it always matches
+            if not self._text:
+                return False
+            word = _WORD.match(self._text)
+            if word is not None:  # a number, or a name such as true, which may go on in the next piece
+                self._at = word.end() if is_last or word.end() < len(self._text) else 0
+                return bool(self._at)
+        while found := (_IN_TEXT if self._is_in_text else _MARK).search(self._text, self._at):
+            mark = found[0]
+            if mark == "\\":
+                if found.end() == len(self._text):  # what it escapes is in the next piece
+                    self._at = found.start()
+                    return False
+                self._at = found.end() + 1
+                continue
+            self._at = found.end()
+            if mark == '"':
+                self._is_in_text = not self._is_in_text
+            else:
+                self._depth += 1 if mark in "[{" else -1
+            if self._depth <= 0 and not self._is_in_text:
+                return True
+        self._at = len(self._text)
+        return False
+
+    def _cut(self) -> Document:
+        document = Document(self._text[: self._at], self._line, self._column)
+        self._drop(self._at)
+        self._at = self._depth = 0
+        self._is_in_text = False
+        return document
+
+    def _drop(self, end: int) -> None:
+        self._line, self._column = Document(self._text[:end], self._line, self._column).place(end)
+        self._text = self._text[end:]
+
+
+async def reveal(schema: Schema, message: Any, depth: int = 0) -> None:
+    """Load the type of every Any in ``message`` into the pool of ``schema``.
+
+    As in grpcurl, an Any of an unknown type is replaced by a message with its type URL, an error and its bytes.
+    """
+    for value in _values_in(message):
+        if depth >= _MAX_DEPTH:
+            raise Failure(f"the message has Any values nested more than {_MAX_DEPTH} deep")
+        name = value.type_url.rpartition("/")[2]
+        if not name:
+            continue
+        try:
+            kind = None if await schema.find(name) is None else await schema.message_class(name)
+        except (Failure, RpcError):  # the call's deadline may have expired already
+            kind = None
+        if kind is None:
+            await _replace(schema, value, name)
+            continue
+        inner = parsed(kind, value.value)
+        await reveal(schema, inner, depth + 1)
+        value.value = inner.SerializeToString()
+
+
+async def _replace(schema: Schema, value: Any, name: str) -> None:
+    schema.add_file(_unknown())
+    text = f"{name} is not recognized; see @value for raw binary message data"
+    kind = await schema.message_class(_UNKNOWN)
+    value.value = kind(type=value.type_url, error=text, value=value.value).SerializeToString()
+    value.type_url = f"type.googleapis.com/{_UNKNOWN}"
+
+
+def _unknown() -> Any:
+    package, _, name = _UNKNOWN.rpartition(".")
+    file = FileDescriptorProto(name="orbit_net/cli/unknown.proto", package=package, syntax="proto3")
+    message = file.message_type.add(name=name)
+    for number, (field, kind) in enumerate((("type", "STRING"), ("error", "STRING"), ("value", "BYTES")), 1):
+        message.field.add(name=field, number=number, label=1, type=f"TYPE_{kind}", json_name=f"@{field}")
+    return file
+
+
+def _values_in(message: Any) -> Iterator[Any]:
+    """Yield the outermost Any values of a message."""
+    if message.DESCRIPTOR.full_name == "google.protobuf.Any":
+        yield message
+        return
+    for field, value in message.ListFields():
+        if field.type != FieldDescriptor.TYPE_MESSAGE:
+            continue
+        if not field.is_repeated:
+            yield from _values_in(value)
+        elif not field.message_type.GetOptions().map_entry:
+            for one in value:
+                yield from _values_in(one)
+        elif field.message_type.fields_by_name["value"].type == FieldDescriptor.TYPE_MESSAGE:
+            for one in value.values():
+                yield from _values_in(one)
+
+
+def parsed(kind: Any, data: bytes) -> Any:
+    """Parse ``data`` as a message of the class ``kind``. Raises :class:`Failure`."""
+    try:
+        return kind.FromString(data)
+    except DecodeError:
+        text = f"the server sent {len(data)} bytes that are not a valid {kind.DESCRIPTOR.full_name}"
+        raise Failure(f"{text}: check that the descriptors match the server's") from None

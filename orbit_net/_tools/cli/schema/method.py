@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from grpclib.const import Cardinality
 
 from orbit_net._tools.cli.failure import Failure
-from orbit_net._tools.cli.schema.message_bytes import parsed
+from orbit_net._tools.cli.schema.message_formats import parsed
 from orbit_net._tools.cli.schema.proto_text import proto_text
 from orbit_net._tools.cli.schema.schema import nearest
 

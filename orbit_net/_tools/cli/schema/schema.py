@@ -4,20 +4,40 @@ from __future__ import annotations
 
 from contextlib import suppress
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto  # type: ignore[import-untyped]
 from google.protobuf.descriptor_pool import DescriptorPool  # type: ignore[import-untyped]
 from google.protobuf.message_factory import GetMessageClass  # type: ignore[import-untyped]
 
 from orbit_net._tools.cli.failure import Failure
-from orbit_net._tools.cli.schema.known_files import known_file, known_file_of
 from orbit_net._tools.cli.schema.symbols import Symbol, symbols_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from orbit_net._tools.cli.schema.source import DescriptorSource
+_HOMES: Final = {
+    "google.protobuf": ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers", "type", "api"),
+    "google.rpc": ("error_details", "status", "code", "http"),
+}
+"""The files of each package."""
+
+
+class DescriptorSource(Protocol):
+    """Provides serialized FileDescriptorProtos. Raises :class:`Failure` if a lookup fails."""
+
+    async def services(self) -> Sequence[str]:
+        """Return the full names of the services."""
+        ...
+
+    async def files_of(self, symbol: str) -> Sequence[bytes]:
+        """Return the file that declares a name, and maybe some that it imports; nothing if there is none."""
+        ...
+
+    async def files_called(self, name: str) -> Sequence[bytes]:
+        """Return the file that others import by this name, and maybe some that it imports; nothing if there is none."""
+        ...
 
 
 class Schema:
@@ -126,3 +146,25 @@ def nearest(name: str, known: Iterable[str]) -> str:
     """Return a "did you mean" suffix for an error message, or an empty string."""
     found = get_close_matches(name, list(dict.fromkeys(known)), n=1)
     return f"; did you mean {found[0]}?" if found else ""
+
+
+def known_file(name: str) -> bytes | None:
+    """Return the serialized FileDescriptorProto with this import path, or None."""
+    if not name.startswith("google/"):
+        return None
+    try:
+        module = import_module(f"{name.removesuffix('.proto').replace('/', '.')}_pb2")
+    except ImportError:
+        return None
+    data: bytes = module.DESCRIPTOR.serialized_pb
+    return data
+
+
+def known_file_of(symbol: str) -> bytes | None:
+    """Return the serialized file that declares a message, or None."""
+    package, _, name = symbol.rpartition(".")
+    for home in _HOMES.get(package, ()):
+        module = import_module(f"{package}.{home}_pb2")
+        if name in module.DESCRIPTOR.message_types_by_name:
+            return known_file(module.DESCRIPTOR.name)
+    return None

@@ -13,10 +13,9 @@ from orbit_net._rpc.client.balancer import LeastRequest, PickFirst, RingHash, We
 from orbit_net._rpc.client.balancer.aggregate import aggregate, aggregate_ring
 from orbit_net._rpc.client.balancer.policies.least_request import least_busy
 from orbit_net._rpc.client.balancer.policies.registry import policy_for
-from orbit_net._rpc.client.balancer.policies.ring_hash import Ring
+from orbit_net._rpc.client.balancer.policies.ring_hash import Ring, xxh64
 from orbit_net._rpc.client.balancer.policies.round_robin import Cycle
 from orbit_net._rpc.client.balancer.policies.weighted_round_robin import EdfScheduler, usable
-from orbit_net._rpc.client.balancer.policies.xxhash import xxh64
 from orbit_net._rpc.client.balancer.reported_weight import ReportedWeight
 from orbit_net._rpc.transport.happy_eyeballs import HappyEyeballs, interleave, race
 from orbit_net.client import Connectivity, ResolvedEndpoint
