@@ -16,7 +16,7 @@
     ├─ InvocationFailed                the actor returned an error
     ├─ RpcError                        a call's error status; also a grpclib.GRPCError
     │  ├─ Unavailable                  also a NetworkError
-    │  │  └─ Refused                   alias ConnectionRefused; also a ConnectionRefusedError
+    │  │  └─ ConnectionRefused         also a ConnectionRefusedError
     │  ├─ DeadlineExceeded             also an OrbitTimeout
     │  └─ CallReset                    also a grpclib.exceptions.StreamTerminatedError
     ├─ ProtocolError
@@ -30,7 +30,7 @@
     ├─ StorageError
     │  ├─ SaveFailed         retryable an actor's turn was not saved, and changed nothing
     │  ├─ SaveInDoubt                  an actor's turn may or may not have been saved
-    │  └─ StorageDamaged               alias StorageCorrupted; stored data is corrupt or missing
+    │  └─ StorageCorrupted             stored data is corrupt or missing
     ├─ RaftError
     │  ├─ NotLeader
     │  ├─ OutcomeUnknown
@@ -288,8 +288,8 @@ class Unavailable(RpcError, NetworkError):
     """A call ended with UNAVAILABLE: no server was reached, or the server is temporarily unable to handle it."""
 
 
-class Refused(Unavailable, ConnectionRefusedError):
-    """The server's address refused the connection (ECONNREFUSED). Also named ``ConnectionRefused``."""
+class ConnectionRefused(Unavailable, ConnectionRefusedError):
+    """The server's address refused the connection (ECONNREFUSED)."""
 
 
 class DeadlineExceeded(RpcError, OrbitTimeout):
@@ -354,8 +354,8 @@ class StorageError(OrbitError):
     """Durable storage failed. Unacknowledged writes may be lost; acknowledged ones are not."""
 
 
-class StorageDamaged(StorageError):
-    """Stored data is corrupt or incomplete, and none of it is used. Also named ``StorageCorrupted``.
+class StorageCorrupted(StorageError):
+    """Stored data is corrupt or incomplete, and none of it is used.
 
     Files were modified, removed or replaced by older ones; a crash does not cause this. The message gives the location
     and the remedy.
@@ -425,5 +425,5 @@ class InternalError(OrbitError):
     """An internal invariant of orbit_net was violated. Please report this bug."""
 
 
-ConnectionRefused = Refused
-StorageCorrupted = StorageDamaged
+Refused = ConnectionRefused
+StorageDamaged = StorageCorrupted

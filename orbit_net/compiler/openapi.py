@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._rpc.server.web.bindings import bindings_of
 from orbit_net._rpc.server.web.openapi import GENERATOR, document
-from orbit_net._rpc.server.web.schema import Schema
+from orbit_net._rpc.server.web.schema import ApiSchema
 from orbit_net._rpc.server.web.settings import WebSettings, is_closed
 
 from .comments import comments_by_name
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 def openapi_text(files: Iterable[str], proto_paths: Sequence[Path] = ()) -> str:
     """Return the document as JSON. Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation."""
     inputs = find_inputs(files, proto_paths)
-    parsed, schema, methods = read_files(inputs), Schema(), []
+    parsed, schema, methods = read_files(inputs), ApiSchema(), []
     for file in parsed:
         declared = schema.add([serialize(file, source_info=False)])
         if file.name in inputs.names:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._rpc.http2 import FloodLimits, LifeSettings, PatienceSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2 import ConnectionAgeSettings, FloodLimits, PeerTimeoutSettings, ServerKeepaliveSettings
 from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.server.settings import ServerSettings
@@ -102,12 +102,14 @@ def settings_of(options: dict[str, Any], compression: Compression | None) -> Ser
             min_ping_interval=_seconds(options, "http2.min_ping_interval_without_data_ms", 300_000) if strikes else 0,
             permit_without_calls=bool(_number(options, "keepalive_permit_without_calls", 0)) or not strikes,
         ),
-        life=LifeSettings(
+        life=ConnectionAgeSettings(
             max_idle=_optional_seconds(options, "max_connection_idle_ms"),
             max_age=_optional_seconds(options, "max_connection_age_ms"),
             age_grace=_optional_seconds(options, "max_connection_age_grace_ms"),
         ),
-        patience=PatienceSettings(handshake=_seconds(options, "server_handshake_timeout_ms", 120_000), stall=math.inf),
+        patience=PeerTimeoutSettings(
+            handshake=_seconds(options, "server_handshake_timeout_ms", 120_000), stall=math.inf
+        ),
         adaptive_window=bool(_number(options, "http2.bdp_probe", 0)),
     )
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.config import Configuration
 
-from orbit_net._rpc.http2 import KeepaliveSettings, PatienceSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2 import KeepaliveSettings, PeerTimeoutSettings, ServerKeepaliveSettings
 from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.server import ServerSettings
 
@@ -47,7 +47,7 @@ def server_settings(config: Configuration | None = None) -> ServerSettings:
         stream_window=config.http2_stream_window_size,
         connection_window=config.http2_connection_window_size,
         response_headers="first-reply",
-        patience=PatienceSettings(stall=inf),
+        patience=PeerTimeoutSettings(stall=inf),
         keepalive=ServerKeepaliveSettings(
             time=private["keepalive_time"],
             timeout=private["keepalive_timeout"],

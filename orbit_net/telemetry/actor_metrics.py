@@ -20,7 +20,7 @@ from orbit_net.observe import (
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 
 if TYPE_CHECKING:
-    from orbit_net.observe import Occurrence
+    from orbit_net.observe import Event
     from orbit_net.telemetry.registry import Tallies
 
 __all__ = ["INSTRUMENTS", "KINDS", "count_actor"]
@@ -74,7 +74,7 @@ KINDS: Final = (
 )
 
 
-def count_actor(event: Occurrence, tallies: Tallies) -> None:
+def count_actor(event: Event, tallies: Tallies) -> None:
     """Count an event of one of :data:`KINDS`."""
     match event:
         case InvocationEnded():

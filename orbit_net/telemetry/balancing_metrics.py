@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.observe import OutlierEjected, OutlierReturned, OutlierSpared, WeightsUpdated
+from orbit_net.observe import OutlierEjected, OutlierEjectionSkipped, OutlierUnejected, WeightsUpdated
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 
 if TYPE_CHECKING:
-    from orbit_net.observe import Occurrence
+    from orbit_net.observe import Event
     from orbit_net.telemetry.call_names import CallNames
     from orbit_net.telemetry.registry import Tallies
 
@@ -60,10 +60,10 @@ INSTRUMENTS: Final = (
     *(_FALLBACK, _EARLY, _STALE, _WEIGHTS, _EJECTED, _ACTIVE, _OVERFLOW),
     *(*_ENFORCED.values(), *_DETECTED.values()),
 )
-KINDS: Final = (WeightsUpdated, OutlierEjected, OutlierSpared, OutlierReturned)
+KINDS: Final = (WeightsUpdated, OutlierEjected, OutlierEjectionSkipped, OutlierUnejected)
 
 
-def count_balancing(event: Occurrence, tallies: Tallies, names: CallNames) -> None:
+def count_balancing(event: Event, tallies: Tallies, names: CallNames) -> None:
     """Count an event of one of :data:`KINDS`."""
     match event:
         case WeightsUpdated():
@@ -76,17 +76,19 @@ def count_balancing(event: Occurrence, tallies: Tallies, names: CallNames) -> No
         case OutlierEjected():
             _count_outlier(event, tallies, names, ejected=True)
             tallies.add(_ACTIVE, names.target(event.target))
-        case OutlierSpared():
+        case OutlierEjectionSkipped():
             _count_outlier(event, tallies, names, ejected=False)
-        case OutlierReturned():
+        case OutlierUnejected():
             tallies.add(_ACTIVE, names.target(event.target), number=-1)
 
 
-def _count_outlier(event: OutlierEjected | OutlierSpared, tallies: Tallies, names: CallNames, *, ejected: bool) -> None:
+def _count_outlier(
+    event: OutlierEjected | OutlierEjectionSkipped, tallies: Tallies, names: CallNames, *, ejected: bool
+) -> None:
     target = names.target(event.target)
     # Add zeros too, so that every series exists and sums over them are not empty.
     tallies.add(_EJECTED, target, number=ejected)
-    tallies.add(_OVERFLOW, target, number=isinstance(event, OutlierSpared) and event.reason == "limit")
+    tallies.add(_OVERFLOW, target, number=isinstance(event, OutlierEjectionSkipped) and event.reason == "limit")
     for rule in _DETECTED:
         tallies.add(_DETECTED[rule], target, number=rule == event.rule)
         tallies.add(_ENFORCED[rule], target, number=ejected and rule == event.rule)

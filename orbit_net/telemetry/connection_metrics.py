@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.observe import (
-    BreakerMoved,
+    BreakerStateChanged,
     ConnectionDrained,
     ConnectionLost,
     ConnectionOpened,
@@ -18,7 +18,7 @@ from orbit_net.observe import (
 from orbit_net.telemetry.instruments import counter, gauge
 
 if TYPE_CHECKING:
-    from orbit_net.observe import Occurrence
+    from orbit_net.observe import Event
     from orbit_net.telemetry.call_names import CallNames
     from orbit_net.telemetry.registry import Tallies
 
@@ -60,11 +60,11 @@ INSTRUMENTS: Final = (
 )
 KINDS: Final = (
     *(ConnectionOpened, ConnectionRefused, ConnectionLost, ConnectionDrained),
-    *(PoolConnectionOpened, PoolConnectionReused, PoolConnectionClosed, BreakerMoved, ServerLoad),
+    *(PoolConnectionOpened, PoolConnectionReused, PoolConnectionClosed, BreakerStateChanged, ServerLoad),
 )
 
 
-def count_connection(event: Occurrence, tallies: Tallies, names: CallNames) -> None:
+def count_connection(event: Event, tallies: Tallies, names: CallNames) -> None:
     """Count an event of one of :data:`KINDS`."""
     match event:
         case ConnectionOpened(side="server"):
@@ -87,7 +87,7 @@ def count_connection(event: Occurrence, tallies: Tallies, names: CallNames) -> N
             tallies.add(_REUSES, names.target(event.target))
         case PoolConnectionClosed():
             tallies.add(_POOLED, names.target(event.target), number=-1)
-        case BreakerMoved():
+        case BreakerStateChanged():
             tallies.set(_BREAKER, names.target(event.target), number=event.after != "closed")
         case ServerLoad():
             tallies.set(_LOAD, "application", number=event.application_utilization)

@@ -13,10 +13,10 @@ from orbit_net.observe import (
     InvocationRerouted,
     InvocationRetried,
     InvocationStarted,
+    LookupEnded,
+    LookupStarted,
     ReminderFired,
     SaveEnded,
-    SearchEnded,
-    SearchStarted,
     observe,
 )
 from orbit_net.telemetry.trace_context import declined
@@ -51,8 +51,8 @@ class InvocationTraces:
             observe(self._retried, InvocationRetried),
             observe(self._rerouted, InvocationRerouted),
             observe(self._ended, InvocationEnded),
-            observe(self._search_started, SearchStarted),
-            observe(self._search_ended, SearchEnded),
+            observe(self._search_started, LookupStarted),
+            observe(self._search_ended, LookupEnded),
             observe(self._saved, SaveEnded),
             observe(self._reminded, ReminderFired),
         ]
@@ -133,7 +133,7 @@ class InvocationTraces:
                 name, parent, attributes={"orbit.node": event.node, "orbit.target": event.target}
             ).end()
 
-    def _search_started(self, event: SearchStarted) -> None:
+    def _search_started(self, event: LookupStarted) -> None:
         parent = self._read(event.fields)
         if not declined(parent):
             actor = event.reference
@@ -142,7 +142,7 @@ class InvocationTraces:
             parent = set_span_in_context(span, parent)
             self._searches[event.search] = span, parent, attach(parent)
 
-    def _search_ended(self, event: SearchEnded) -> None:
+    def _search_ended(self, event: LookupEnded) -> None:
         found = self._searches.pop(event.search, None)
         if found is not None:
             span, context, token = found

@@ -15,7 +15,7 @@ from orbit_net.observe import (
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 
 if TYPE_CHECKING:
-    from orbit_net.observe import Occurrence
+    from orbit_net.observe import Event
     from orbit_net.telemetry.registry import Tallies
 
 __all__ = ["INSTRUMENTS", "KINDS", "count_raft"]
@@ -44,7 +44,7 @@ INSTRUMENTS: Final = (
 KINDS: Final = (RaftRoleChanged, RaftCommitted, ApplyLag, ProposalEnded, SnapshotTaken, SnapshotInstalled)
 
 
-def count_raft(event: Occurrence, tallies: Tallies) -> None:
+def count_raft(event: Event, tallies: Tallies) -> None:
     """Count an event of one of :data:`KINDS`."""
     match event:
         case ApplyLag():

@@ -12,7 +12,7 @@ from typing import Any, Final
 import anyio
 
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeId
 
@@ -23,7 +23,7 @@ ACCOUNTS: Final = (*(f"n{number}" for number in range(8)), 1, 2, 3, 4)
 """Keys of both kinds, which are hashed differently."""
 _KEYS: Final = b"/ledger/"
 _PAUSE: Final = 0.05
-_NO_ANSWER: Final = (OrbitError, Failure, TimeoutError)
+_NO_ANSWER: Final = (OrbitError, CommandError, TimeoutError)
 
 
 @dataclass

@@ -14,7 +14,7 @@ from typing import Any
 import anyio
 
 from chaos.scenario import HANG
-from orbit_net.errors import StorageDamaged
+from orbit_net.errors import StorageCorrupted
 
 
 def flip(directory: Path, chance: random.Random, names: str = "*") -> Callable[[], object]:
@@ -47,7 +47,7 @@ def misread(directory: Path, load: Callable[[Path], Any], times: int, chance: ra
             try:
                 if load(copy) != whole:
                     wrong.append(f"the flipped bit {number} of {directory.name} was accepted")
-            except StorageDamaged:
+            except StorageCorrupted:
                 pass
     return wrong
 
@@ -60,6 +60,6 @@ async def started(command: Sequence[str], advice: str) -> list[str]:
         )
     except subprocess.TimeoutExpired:
         return ["a node runs with a damaged log"]
-    if ended.returncode and "StorageDamaged" in ended.stderr and advice in ended.stderr:
+    if ended.returncode and "StorageCorrupted" in ended.stderr and advice in ended.stderr:
         return []
     return [f"a node with a damaged log ended with {ended.returncode}, and said {ended.stderr[-300:]!r}"]

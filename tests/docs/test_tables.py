@@ -12,7 +12,7 @@ import pytest
 import orbit_net.observe
 from orbit_net._base.observe.topics import Topics
 from orbit_net._cluster.node.keys import KEYS, REQUIRED
-from orbit_net.observe import Occurrence
+from orbit_net.observe import Event
 from orbit_net.telemetry.metrics import INSTRUMENTS
 from support.log_calls import log_calls
 
@@ -24,13 +24,6 @@ ROLE = re.compile(r":\w+:`~?([^`]*)`|``([^`]*)``")
 TEXT_FORMS = re.compile(r",? or text such as '\w+'( or '\w+')?")
 """The configuration page explains these once, above its tables."""
 FAMILIES = ("calls", "connections", "actors", "transactions", "raft", "directory")
-STANDARD_NAMES = {
-    "BreakerMoved": "BreakerStateChanged",
-    "OutlierSpared": "OutlierEjectionSkipped",
-    "OutlierReturned": "OutlierUnejected",
-    "SearchStarted": "LookupStarted",
-    "SearchEnded": "LookupEnded",
-}
 
 
 def table(header, rows):
@@ -84,8 +77,8 @@ def metrics():
 
 def event_classes(family):
     members = vars(importlib.import_module(f"orbit_net._base.observe.{family}")).values()
-    found = [kind for kind in members if isinstance(kind, type) and issubclass(kind, Occurrence)]
-    return [kind for kind in dict.fromkeys(found) if kind is not Occurrence]
+    found = [kind for kind in members if isinstance(kind, type) and issubclass(kind, Event)]
+    return [kind for kind in dict.fromkeys(found) if kind is not Event]
 
 
 def events():
@@ -94,7 +87,7 @@ def events():
         for kind in event_classes(family):
             text = ROLE.sub(lambda match: f"`{(match[1] or match[2]).rpartition('.')[2]}`", inspect.getdoc(kind))
             summary = " ".join(re.match(r".*?\.(?=\s|$)", text, re.DOTALL)[0].split())[:-1]
-            name = STANDARD_NAMES.get(kind.__name__, kind.__name__)
+            name = kind.__name__
             rows.append([f"`{name}`", summary, listed(field.name for field in dataclasses.fields(kind))])
         yield f"## {family.capitalize()}"
         yield table(["Event", "Meaning", "Fields"], rows)
@@ -118,7 +111,7 @@ def test_generated_reference_table_matches_the_code(blocks, request):
 def test_every_event_is_public_and_has_known_topics():
     kinds = {kind for family in FAMILIES for kind in event_classes(family)}
     names = {name for name in orbit_net.observe.__all__ if name[0].isupper()} - {"Observation", "Observer"}
-    assert kinds == {getattr(orbit_net.observe, name) for name in names} - {Occurrence}
+    assert kinds == {getattr(orbit_net.observe, name) for name in names} - {Event}
     assert all(set(kind.topics) <= set(Topics.__slots__) for kind in kinds)
 
 

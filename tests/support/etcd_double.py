@@ -11,8 +11,8 @@ from copy import deepcopy
 
 import anyio
 
+from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
-from orbit_net._base.aio.timer import Timer
 from orbit_net.proto.etcdserverpb import (
     LeaseGrantResponse,
     LeaseKeepAliveResponse,
@@ -132,7 +132,7 @@ class EtcdDouble(Openable):
         self._changed = Signal()
         self.store = store or EtcdStore()
         self.store.changed = self._changed.set
-        self._alarm = Timer(self.store.next_end, lambda: self.store.expire(anyio.current_time()))
+        self._alarm = Alarm(self.store.next_end, lambda: self.store.expire(anyio.current_time()))
         self._tasks = TaskOwner("an etcd")
         self._server = None
         self._lives = set()

@@ -1,6 +1,6 @@
 """Two ends of :class:`orbit_net._rpc.http2.Connection` joined by a byte pipe, without any I/O."""
 
-from orbit_net._rpc.http2 import Connection, HeaderTemplate
+from orbit_net._rpc.http2 import H2Connection, HeaderTemplate
 from orbit_net._rpc.http2.events import (
     HeadersReceived,
     MessagesReceived,
@@ -70,7 +70,7 @@ def plain(events):
 
 def started_server(settings=None):
     """Return a server that has seen the hello of a client, at time 0."""
-    connection = Connection(client=False, settings=settings)
+    connection = H2Connection(client=False, settings=settings)
     connection.tick(0.0)
     connection.receive_data(raw.PREFACE + raw.settings() + raw.settings(ack=True))
     connection.data_to_send()
@@ -79,7 +79,7 @@ def started_server(settings=None):
 
 def started_client(settings=None):
     """Return a client that has seen the hello of a server, at time 0."""
-    connection = Connection(client=True, settings=settings)
+    connection = H2Connection(client=True, settings=settings)
     connection.tick(0.0)
     connection.receive_data(raw.settings() + raw.settings(ack=True))
     connection.data_to_send()
@@ -129,8 +129,8 @@ class Pair:
 
     def __init__(self, *, client=None, server=None, client_limits=None, server_limits=None, chunk=None, started=True):
         self.chunk = chunk
-        self.client = End(Connection(client=True, settings=client, limits=client_limits))
-        self.server = End(Connection(client=False, settings=server, limits=server_limits))
+        self.client = End(H2Connection(client=True, settings=client, limits=client_limits))
+        self.server = End(H2Connection(client=False, settings=server, limits=server_limits))
         if started:
             self.pump()
 

@@ -9,7 +9,7 @@ from orbit_net.client import Channel as AsyncChannel
 from orbit_net.client import RetryPolicy
 from orbit_net.proto.orbit.shared import HealthCheckRequest, HealthCheckResponse, MessageProto
 from orbit_net.proto.orbit.shared.services_sync import ConnectionServiceStub, HealthServiceStub
-from orbit_net.sync import CallFacts, Channel, Server, with_call
+from orbit_net.sync import CallInfo, Channel, Server, with_call
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,7 +27,7 @@ def unary(channel: Channel, policy: RetryPolicy) -> None:
 
 
 def metadata(stub: HealthServiceStub) -> None:
-    assert_type(with_call(stub.check, HealthCheckRequest(), timeout=1), tuple[HealthCheckResponse, CallFacts])
+    assert_type(with_call(stub.check, HealthCheckRequest(), timeout=1), tuple[HealthCheckResponse, CallInfo])
     with_call(stub.check, MessageProto())  # type: ignore[arg-type]
 
 

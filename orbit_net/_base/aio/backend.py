@@ -159,7 +159,7 @@ def is_default_interrupt_handler(handler: object) -> bool:
     return package == "trio" and "open_signal_receiver" not in getattr(handler, "__qualname__", "")
 
 
-class Backend:
+class EventLoop:
     """One event loop, asyncio's or trio's, and its native primitives. See :func:`current_backend`."""
 
     __slots__ = ("_loop", "_running", "call_at", "call_soon", "clock", "new_scope", "new_wakeup", "spawn")
@@ -212,15 +212,15 @@ class Backend:
         return False
 
 
-_last: Backend | None = None
+_last: EventLoop | None = None
 
 
-def current_backend() -> Backend:
+def current_backend() -> EventLoop:
     """Return the backend of the running event loop. The last one is cached, since most programs have one loop."""
     global _last
     here = _last
     if here is None or not here.is_here():
-        here = _last = Backend()
+        here = _last = EventLoop()
     return here
 
 

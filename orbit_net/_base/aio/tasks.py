@@ -15,7 +15,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
-    from orbit_net._base.aio.backend import Backend, Block
+    from orbit_net._base.aio.backend import Block, EventLoop
     from orbit_net._base.aio.lifecycle import RootResource
 
 __all__ = [
@@ -64,7 +64,7 @@ class TaskOwner(Openable):
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
-        self._backend: Backend | None = None
+        self._backend: EventLoop | None = None
         self._root: RootResource | None = None
         self._block: Block | None = None
         self._opened = self._running = self._stopping = self._cancelled_by_loop = False

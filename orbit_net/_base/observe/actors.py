@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from orbit_net._base.observe.event import Occurrence, event
+from orbit_net._base.observe.event import Event, event
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ invocation_numbers: Final = count(1)
 
 @set_module("orbit_net.observe")
 @event
-class ActorActivated(Occurrence):
+class ActorActivated(Event):
     """An actor was activated: its ``on_activate`` has run.
 
     In all actor events, ``reference`` is an :class:`~orbit_net.model.AddressableReference`.
@@ -30,7 +30,7 @@ class ActorActivated(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ActorDeactivated(Occurrence):
+class ActorDeactivated(Event):
     """An active actor was deactivated, for any reason."""
 
     topics: ClassVar = ("actors",)
@@ -39,7 +39,7 @@ class ActorDeactivated(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class InvocationStarted(Occurrence):
+class InvocationStarted(Event):
     """An actor invocation started. Emitted in the caller's task, and on the server when the method starts.
 
     ``invocation`` is a process-wide ID that the matching :class:`InvocationEnded` repeats; each side has its own. To
@@ -57,7 +57,7 @@ class InvocationStarted(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class InvocationEnded(Occurrence):
+class InvocationEnded(Event):
     """An actor invocation finished. Emitted once for each :class:`InvocationStarted`.
 
     ``outcome`` is ``value`` if the method returned, ``failure`` if the method raised, or the name of the exception that
@@ -75,7 +75,7 @@ class InvocationEnded(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class InvocationRefused(Occurrence):
+class InvocationRefused(Event):
     """The actor's node rejected an invocation without running it: the method is unknown, or there is no capacity."""
 
     topics: ClassVar = ("actors",)
@@ -86,7 +86,7 @@ class InvocationRefused(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class InvocationRetried(Occurrence):
+class InvocationRetried(Event):
     """An actor invocation is retried after ``attempts`` attempts that did not reach the actor.
 
     Emitted in the caller's task, after the invocation's :class:`InvocationStarted`.
@@ -101,7 +101,7 @@ class InvocationRetried(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class InvocationRerouted(Occurrence):
+class InvocationRerouted(Event):
     """A node forwarded an actor invocation to the node ``target``, which hosts the actor.
 
     ``fields`` is the trace context: the key-value pairs that observers added to the client's
@@ -118,7 +118,7 @@ class InvocationRerouted(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class SaveEnded(Occurrence):
+class SaveEnded(Event):
     """A commit of a durable actor to the state store finished. Emitted in the task of its turn.
 
     ``actors`` is the number of actors in the commit. ``outcome`` is ``saved``, ``conflict``, ``fenced``, ``failed`` or
@@ -134,7 +134,7 @@ class SaveEnded(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class StoreChecked(Occurrence):
+class StoreChecked(Event):
     """A node with durable actors checked its state store, as it does every second.
 
     ``outcome`` is ``ok``, ``unavailable``, ``unwritable`` or ``wrong_store``. ``rolled_back`` is whether this check
@@ -149,7 +149,7 @@ class StoreChecked(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ReminderFired(Occurrence):
+class ReminderFired(Event):
     """The turn of a reminder finished. It started ``late`` seconds after the reminder was due.
 
     ``outcome`` is ``value``, or ``failure`` if the reminder will fire again.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
-from orbit_net._base.observe.event import Occurrence, event
+from orbit_net._base.observe.event import Event, event
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ call_numbers: Final = count(1)
 
 @set_module("orbit_net.observe")
 @event
-class CallStarted(Occurrence):
+class CallStarted(Event):
     """A gRPC call started. Emitted in the caller's task on a client, and in the handler's task on a server.
 
     ``call`` is a process-wide ID that all its events repeat. On a client, ``target`` is the channel's target. On a
@@ -42,7 +42,7 @@ class CallStarted(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class AttemptStarted(Occurrence):
+class AttemptStarted(Event):
     """A client is about to send the headers of an attempt: the first one, a retry or a hedge.
 
     ``attempt`` counts from 1 in each call. ``previous_attempts`` is the count sent to the server, which excludes
@@ -61,7 +61,7 @@ class AttemptStarted(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class PickDelayed(Occurrence):
+class PickDelayed(Event):
     """A client call has to wait before it is sent, because no connection is ready or has a free HTTP/2 stream."""
 
     topics: ClassVar = ("calls",)
@@ -71,7 +71,7 @@ class PickDelayed(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class RetryScheduled(Occurrence):
+class RetryScheduled(Event):
     """An attempt of a client's call has failed with ``status``, and another one follows in ``delay`` seconds."""
 
     topics: ClassVar = ("calls",)
@@ -83,7 +83,7 @@ class RetryScheduled(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class MessageSent(Occurrence):
+class MessageSent(Event):
     """A gRPC message was queued for sending on its connection.
 
     ``number`` counts from 1 in each attempt, and ``size`` is that before compression. At a server ``attempt`` is 1.
@@ -100,7 +100,7 @@ class MessageSent(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class MessageReceived(Occurrence):
+class MessageReceived(Event):
     """The caller or handler consumed a message. ``size`` is its size after decompression."""
 
     topics: ClassVar = ("calls",)
@@ -114,7 +114,7 @@ class MessageReceived(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class AttemptEnded(Occurrence):
+class AttemptEnded(Event):
     """An attempt of a client call ended; with CANCELLED if it was abandoned. Byte counts are after compression."""
 
     topics: ClassVar = ("calls",)
@@ -130,7 +130,7 @@ class AttemptEnded(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class CallEnded(Occurrence):
+class CallEnded(Event):
     """A gRPC call ended and its resources were released. Emitted exactly once for each :class:`CallStarted`.
 
     On a client, ``seconds`` runs until the caller got the status, ``peer`` is that of the last attempt (None if

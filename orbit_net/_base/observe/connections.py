@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from orbit_net._base.observe.event import Occurrence, event
+from orbit_net._base.observe.event import Event, event
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.observe")
 @event
-class ConnectionOpened(Occurrence):
+class ConnectionOpened(Event):
     """A connection is ready: a client has received the server's SETTINGS, or a server has completed TLS.
 
     ``target`` is the endpoint that a client connected to, and "" on a server. ``peer`` is a
@@ -28,7 +28,7 @@ class ConnectionOpened(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ConnectionRefused(Occurrence):
+class ConnectionRefused(Event):
     """A client's connection attempt failed, or a server rejected a connection."""
 
     topics: ClassVar = ("connections",)
@@ -40,7 +40,7 @@ class ConnectionRefused(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ConnectionLost(Occurrence):
+class ConnectionLost(Event):
     """An open connection ended with an error."""
 
     topics: ClassVar = ("connections",)
@@ -52,7 +52,7 @@ class ConnectionLost(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ConnectionDrained(Occurrence):
+class ConnectionDrained(Event):
     """An open connection closed gracefully: it was idle or reached its maximum age, or one side closed it."""
 
     topics: ClassVar = ("connections",)
@@ -63,7 +63,7 @@ class ConnectionDrained(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class SubchannelChanged(Occurrence):
+class SubchannelChanged(Event):
     """A subchannel changed state. ``before`` and ``after`` are values of :class:`~orbit_net.client.Connectivity`.
 
     ``address`` is that of the last connection if the endpoint has several addresses, else "".
@@ -78,7 +78,7 @@ class SubchannelChanged(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class WeightsUpdated(Occurrence):
+class WeightsUpdated(Event):
     """Weighted round robin recomputed the weights of a channel's endpoints from their load reports.
 
     ``weights`` are calls per second at full utilization. They are 0 for the ``early`` endpoints, which are in their
@@ -96,7 +96,7 @@ class WeightsUpdated(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class OutlierEjected(Occurrence):
+class OutlierEjected(Event):
     """Outlier detection temporarily ejected an endpoint that fails more often than the others.
 
     ``rule`` is ``success_rate`` or ``failure_percentage`` (gRFC A50).
@@ -110,8 +110,8 @@ class OutlierEjected(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class OutlierSpared(Occurrence):
-    """Outlier detection found an outlier but did not eject it. Also named ``OutlierEjectionSkipped``.
+class OutlierEjectionSkipped(Event):
+    """Outlier detection found an outlier but did not eject it.
 
     ``reason`` is ``enforcement`` (the enforcement percentage) or ``limit`` (the maximum ejection percentage).
     """
@@ -125,8 +125,8 @@ class OutlierSpared(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class OutlierReturned(Occurrence):
-    """An ejected endpoint gets calls again, or was removed from the channel. Also named ``OutlierUnejected``."""
+class OutlierUnejected(Event):
+    """An ejected endpoint gets calls again, or was removed from the channel."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -135,8 +135,8 @@ class OutlierReturned(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class BreakerMoved(Occurrence):
-    """A connection pool's circuit breaker changed state. Also named ``BreakerStateChanged``."""
+class BreakerStateChanged(Event):
+    """A connection pool's circuit breaker changed state."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -146,7 +146,7 @@ class BreakerMoved(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class PoolConnectionOpened(Occurrence):
+class PoolConnectionOpened(Event):
     """A connection pool opened a connection to an endpoint."""
 
     topics: ClassVar = ("connections",)
@@ -155,7 +155,7 @@ class PoolConnectionOpened(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class PoolConnectionReused(Occurrence):
+class PoolConnectionReused(Event):
     """A connection pool assigned a call to an existing connection."""
 
     topics: ClassVar = ("connections",)
@@ -164,7 +164,7 @@ class PoolConnectionReused(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class PoolConnectionClosed(Occurrence):
+class PoolConnectionClosed(Event):
     """A connection pool has closed a connection: it was idle or too old, or the pool was closed."""
 
     topics: ClassVar = ("connections",)
@@ -173,7 +173,7 @@ class PoolConnectionClosed(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ServerLoad(Occurrence):
+class ServerLoad(Event):
     """A server's :class:`~orbit_net.load.LoadMetrics` measured its load.
 
     Utilizations are fractions, where 1 is full use. Unknown ones are 0.
@@ -187,6 +187,6 @@ class ServerLoad(Occurrence):
     errors_per_second: float
 
 
-BreakerStateChanged = BreakerMoved
-OutlierEjectionSkipped = OutlierSpared
-OutlierUnejected = OutlierReturned
+BreakerMoved = BreakerStateChanged
+OutlierSpared = OutlierEjectionSkipped
+OutlierReturned = OutlierUnejected

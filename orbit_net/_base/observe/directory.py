@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import Any, ClassVar, Final
 
-from orbit_net._base.observe.event import Occurrence, event
+from orbit_net._base.observe.event import Event, event
 from orbit_net._base.public import set_module
 
 search_numbers: Final = count(1)
@@ -14,7 +14,7 @@ search_numbers: Final = count(1)
 
 @set_module("orbit_net.observe")
 @event
-class NodeChanged(Occurrence):
+class NodeChanged(Event):
     """The actor directory saw a node's status change, for example to ``ACTIVE`` or ``STOPPED``."""
 
     topics: ClassVar = ("directory",)
@@ -24,7 +24,7 @@ class NodeChanged(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class OwnerChanged(Occurrence):
+class OwnerChanged(Event):
     """An actor was not on the node cached as its owner. ``after`` is the actual owner, or None if unknown."""
 
     topics: ClassVar = ("directory",)
@@ -35,10 +35,10 @@ class OwnerChanged(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class SearchStarted(Occurrence):
-    """A node started to look up which node owns an actor, in a new task. Also named ``LookupStarted``.
+class LookupStarted(Event):
+    """A node started to look up which node owns an actor, in a new task.
 
-    ``search`` is a process-wide ID that the matching :class:`SearchEnded` repeats. ``fields`` is the trace context
+    ``search`` is a process-wide ID that the matching :class:`LookupEnded` repeats. ``fields`` is the trace context
     (key-value pairs) from the :class:`InvocationStarted` of the first invocation that waits for this lookup.
     """
 
@@ -50,10 +50,10 @@ class SearchStarted(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class SearchEnded(Occurrence):
-    """A lookup of the node that owns an actor finished. Also named ``LookupEnded``.
+class LookupEnded(Event):
+    """A lookup of the node that owns an actor finished.
 
-    Emitted in the task of its :class:`SearchStarted`.
+    Emitted in the task of its :class:`LookupStarted`.
 
     ``outcome`` is the owning node, or the name of the exception that was raised.
     """
@@ -65,5 +65,5 @@ class SearchEnded(Occurrence):
     outcome: str
 
 
-LookupEnded = SearchEnded
-LookupStarted = SearchStarted
+SearchEnded = LookupEnded
+SearchStarted = LookupStarted

@@ -12,8 +12,8 @@ Kind = TypeVar("Kind")
 
 
 @set_module("orbit_net.observe")
-class Occurrence:
-    """The base class of observer events, also named ``Event``. Events are dataclasses; do not modify them.
+class Event:
+    """The base class of observer events. Events are dataclasses; do not modify them.
 
     Times are in seconds and sizes in bytes. ``topics`` names the groups of related events that the library starts to
     emit once this class has a subscriber.
@@ -32,4 +32,4 @@ def event(kind: type[Kind]) -> type[Kind]:
     return dataclass(slots=True)(kind)
 
 
-Event = Occurrence
+Occurrence = Event

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 from orbit_net._base.fork import fork_safe_lock
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.call_record import log_failure
-from orbit_net._base.observe.event import Occurrence
+from orbit_net._base.observe.event import Event
 from orbit_net._base.observe.topics import Topics, observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
@@ -39,7 +39,7 @@ class Observer(Protocol):
         """Receive one event, such as the end of a gRPC call. Must not block."""
 
 
-def observe(observer: Observer, *kinds: type[Occurrence]) -> Observation:
+def observe(observer: Observer, *kinds: type[Event]) -> Observation:
     """Call ``observer`` with every event of the given classes in this process, or with all events if none is given.
 
     It receives the events of calls that start from now on, until :meth:`Observation.close`. Raises
@@ -55,9 +55,9 @@ def observe(observer: Observer, *kinds: type[Occurrence]) -> Observation:
     if not callable(given[0]) or iscoroutinefunction(observer):
         raise invalid_argument("observer", observer, "a function that is called with an event, and not awaited")
     for kind in given[1:]:
-        if not (isinstance(kind, type) and issubclass(kind, Occurrence)):
+        if not (isinstance(kind, type) and issubclass(kind, Event)):
             raise invalid_argument("a kind", kind, "a class of events, such as orbit_net.observe.CallEnded")
-    observation = Observation(observer, kinds or (Occurrence,))
+    observation = Observation(observer, kinds or (Event,))
     with _changing:
         _open.append(observation)
         _publish()
@@ -98,7 +98,7 @@ class Observation:
 
     __slots__ = ("_failing", "closed", "kinds", "observer")
 
-    def __init__(self, observer: Observer, kinds: tuple[type[Occurrence], ...]) -> None:
+    def __init__(self, observer: Observer, kinds: tuple[type[Event], ...]) -> None:
         self.kinds = kinds
         self.observer = observer
         self.closed = False
@@ -109,7 +109,7 @@ class Observation:
         """The topics (groups of related events) that are emitted because of this subscription."""
         return frozenset(topic for kind in self.kinds for topic in kind.topics)
 
-    def failed(self, event: Occurrence, error: BaseException) -> None:
+    def failed(self, event: Event, error: BaseException) -> None:
         """Log an exception that the observer raised while handling ``event``, at most once a minute.
 
         KeyboardInterrupt and SystemExit are re-raised.
@@ -162,21 +162,21 @@ class CallObservation:
         return f"<CallObservation by {self.begin!r}>"
 
 
-class Observers(dict[type[Occurrence], tuple[Observation, ...]]):
+class Observers(dict[type[Event], tuple[Observation, ...]]):
     """An :class:`Audience`: maps each event class to its subscriptions, computed on first use."""
 
     __slots__ = ("_observations",)
 
     def __init__(self, observations: tuple[Observation, ...]) -> None:
         # Never empty, so that an audience is truthy.
-        super().__init__({Occurrence: observations})
+        super().__init__({Event: observations})
         self._observations = observations
 
-    def __missing__(self, kind: type[Occurrence]) -> tuple[Observation, ...]:
+    def __missing__(self, kind: type[Event]) -> tuple[Observation, ...]:
         found = self[kind] = tuple(one for one in self._observations if issubclass(kind, one.kinds))
         return found
 
-    def tell(self, event: Occurrence) -> None:
+    def tell(self, event: Event) -> None:
         """Pass an event to its subscribers, in the order of subscription."""
         for observation in self[type(event)]:
             try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import ClassVar, Final
 
-from orbit_net._base.observe.event import Occurrence, event
+from orbit_net._base.observe.event import Event, event
 from orbit_net._base.public import set_module
 
 proposal_numbers: Final = count(1)
@@ -14,7 +14,7 @@ proposal_numbers: Final = count(1)
 
 @set_module("orbit_net.observe")
 @event
-class RaftRoleChanged(Occurrence):
+class RaftRoleChanged(Event):
     """A Raft node's role, term or leader changed. ``leader`` is None while it is unknown."""
 
     topics: ClassVar = ("raft",)
@@ -26,7 +26,7 @@ class RaftRoleChanged(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class RaftCommitted(Occurrence):
+class RaftCommitted(Event):
     """A Raft node's commit index advanced by ``entries``, to ``index``."""
 
     topics: ClassVar = ("raft",)
@@ -37,7 +37,7 @@ class RaftCommitted(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ApplyLag(Occurrence):
+class ApplyLag(Event):
     """A Raft node's state machine applied entries up to ``applied``; ``behind`` committed entries remain."""
 
     topics: ClassVar = ("raft",)
@@ -48,7 +48,7 @@ class ApplyLag(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ProposalStarted(Occurrence):
+class ProposalStarted(Event):
     """A command was proposed on a Raft node. Emitted in the proposer's task.
 
     ``proposal`` is a process-wide ID that the matching :class:`ProposalEnded` repeats. To propagate trace context, an
@@ -64,7 +64,7 @@ class ProposalStarted(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class EntryPhase(Occurrence):
+class EntryPhase(Event):
     """A traced Raft log entry was appended, synced to disk, committed or applied on a node.
 
     An entry is traced if an observer added key-value pairs (trace context) to the ``fields`` of its
@@ -86,7 +86,7 @@ class EntryPhase(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class ProposalEnded(Occurrence):
+class ProposalEnded(Event):
     """A Raft proposal finished. ``outcome`` is ``applied``, or the name of the exception that was raised."""
 
     topics: ClassVar = ("raft",)
@@ -98,7 +98,7 @@ class ProposalEnded(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class SnapshotTaken(Occurrence):
+class SnapshotTaken(Event):
     """A Raft node stored a snapshot of ``size`` bytes of its state machine, and compacts its log."""
 
     topics: ClassVar = ("raft",)
@@ -109,7 +109,7 @@ class SnapshotTaken(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
-class SnapshotInstalled(Occurrence):
+class SnapshotInstalled(Event):
     """A Raft follower replaced its state with a snapshot from the leader."""
 
     topics: ClassVar = ("raft",)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from orbit_net._base.observe.event import Occurrence, event
+from orbit_net._base.observe.event import Event, event
 from orbit_net._base.public import set_module
 
 
 @set_module("orbit_net.observe")
 @event
-class TransactionPhase(Occurrence):
+class TransactionPhase(Event):
     """A two-phase commit reached a phase on one node. Emitted once per step, after the step is durable there.
 
     With the ``role`` ``coordinator``, ``phase`` is ``begin``, ``prepare``, ``decide``, ``end``, or ``recover`` after a

@@ -20,7 +20,7 @@ from orbit_net._base.observe.actors import (
     SaveEnded,
     invocation_numbers,
 )
-from orbit_net._base.observe.directory import SearchEnded, SearchStarted, search_numbers
+from orbit_net._base.observe.directory import LookupEnded, LookupStarted, search_numbers
 from orbit_net._base.observe.topics import observed
 from orbit_net.model import context_of
 
@@ -84,7 +84,7 @@ async def searched(invocation: Invocation, search: Callable[[], Awaitable[Found]
     if audience is None:
         return await search()
     number, began, outcome = next(search_numbers), anyio.current_time(), ""
-    audience.tell(SearchStarted(number, invocation.reference, invocation.context))
+    audience.tell(LookupStarted(number, invocation.reference, invocation.context))
     try:
         found = await search()
         outcome = str(found[0])
@@ -93,7 +93,7 @@ async def searched(invocation: Invocation, search: Callable[[], Awaitable[Found]
         outcome = type(error).__name__
         raise
     finally:
-        audience.tell(SearchEnded(number, invocation.reference, anyio.current_time() - began, outcome))
+        audience.tell(LookupEnded(number, invocation.reference, anyio.current_time() - began, outcome))
 
 
 def emit_retry(invocation: Invocation, attempts: int, reason: OrbitError) -> None:

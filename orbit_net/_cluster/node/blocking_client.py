@@ -41,7 +41,7 @@ class _Blocking:
             return found
 
         def call(*positional: Any, **named: Any) -> Any:
-            thread, client = self._bound.at_home()
+            thread, client = self._bound.on_loop()
             return thread.run(partial(getattr(self._make(client), name), *positional, **named))
 
         return call
@@ -88,7 +88,7 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
 
     def keys(self, actor_type: type | str, *, prefix: str = "") -> Iterator[str | int | Int32Key | None]:
         """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ClusterClient.keys`."""
-        thread, client = self._bound.at_home()
+        thread, client = self._bound.on_loop()
         keys = cast("KeyIterator", client.keys(actor_type, prefix=prefix))
         return chain.from_iterable(iter(partial(thread.run, keys.next_page), []))
 

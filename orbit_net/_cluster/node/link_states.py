@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Final
 
 from orbit_net._base.lru import BoundedDict
-from orbit_net.observe import BreakerMoved, Observation, SubchannelChanged, observe
+from orbit_net.observe import BreakerStateChanged, Observation, SubchannelChanged, observe
 
 _MAX_TARGETS: Final = 1_000
 """The maximum number of targets that are tracked."""
@@ -24,7 +24,7 @@ class LinkStates:
 
     def open(self) -> None:
         """Start observing."""
-        self._observations = [observe(self._note, SubchannelChanged), observe(self._move, BreakerMoved)]
+        self._observations = [observe(self._note, SubchannelChanged), observe(self._move, BreakerStateChanged)]
 
     def close(self) -> None:
         """Stop observing. Idempotent."""
@@ -41,7 +41,7 @@ class LinkStates:
         if event.after != "shutdown":
             states[event.after] += 1
 
-    def _move(self, event: BreakerMoved) -> None:
+    def _move(self, event: BreakerStateChanged) -> None:
         self.breakers[event.target] = event.after
 
     def of(self, target: str) -> str:

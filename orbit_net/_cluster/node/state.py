@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.state.backend import Backend
+    from orbit_net._cluster.state.backend import StoreBackend
 
 _FILE: Final = "state.db"
 
@@ -80,7 +80,7 @@ def new_store(config: NodeConfig, address: Callable[[], Awaitable[str]] | None =
     return BatchedStore(_new_backend(config, address), config.state.timeout)
 
 
-def _new_backend(config: NodeConfig, address: Callable[[], Awaitable[str]] | None) -> Backend:
+def _new_backend(config: NodeConfig, address: Callable[[], Awaitable[str]] | None) -> StoreBackend:
     kind, settings = store_kind(config), config.state
 
     async def new_client() -> EtcdClient:

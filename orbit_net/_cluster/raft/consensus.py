@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._cluster.raft.storage.memory import Storage
     from orbit_net._cluster.raft.transport import RaftTransport
-    from orbit_net._cluster.raft.waiters import Waiter
+    from orbit_net._cluster.raft.waiters import PendingRequest
     from orbit_net.security import ClusterSecurity
 
 
@@ -234,7 +234,7 @@ class RaftConsensus(Openable):
         driver = self._here()
         return Applied(*await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command))))
 
-    async def _settle(self, driver: Driver, limit: float, waiter: Waiter) -> tuple[int, Any]:
+    async def _settle(self, driver: Driver, limit: float, waiter: PendingRequest) -> tuple[int, Any]:
         timer = driver.timers.add(anyio.current_time() + limit, waiter)
         try:
             await waiter.settle()

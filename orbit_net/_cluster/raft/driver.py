@@ -18,7 +18,7 @@ from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core.messages import Role
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_writer import StorageWriter
-from orbit_net._cluster.raft.waiters import Waiter, Waiters
+from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import (
     ConfigurationError,
     InternalError,
@@ -83,7 +83,7 @@ class Driver:
         self._send = send
         self._changed = changed
         self._messages: deque[Message] = deque()
-        self._requests: deque[tuple[Callable[[], None], Waiter | None]] = deque()
+        self._requests: deque[tuple[Callable[[], None], PendingRequest | None]] = deque()
         self._tick_due = False
         self._turn_due = False
         self._refused = 0
@@ -100,7 +100,7 @@ class Driver:
             self._messages.append(message)
             self._ask_turn()
 
-    def propose(self, command: bytes) -> Waiter:
+    def propose(self, command: bytes) -> PendingRequest:
         """Queue a command, and return a waiter that completes when it is applied on this node.
 
         This and the other requests raise :class:`ProposalDropped` if the queue is full, and :class:`RaftError` if the
@@ -108,7 +108,7 @@ class Driver:
         """
         if observed.raft is not None:
             return self._propose_reported(command)
-        waiter = Waiter()
+        waiter = PendingRequest()
 
         def append() -> None:
             index = self.core.propose(command, timestamp=_now())
@@ -117,7 +117,7 @@ class Driver:
         self._enqueue(append, waiter)
         return waiter
 
-    def _propose_reported(self, command: bytes) -> Waiter:
+    def _propose_reported(self, command: bytes) -> PendingRequest:
         self._check_capacity()  # before ProposalStarted is emitted, which must be followed by ProposalEnded
         report = self._reporting()
         waiter = report.proposal()
@@ -138,9 +138,9 @@ class Driver:
             self._report = NodeReport(self.core.id)
         return self._report
 
-    def change_membership(self, change: Callable[[Membership], Membership], command: bytes) -> Waiter:
+    def change_membership(self, change: Callable[[Membership], Membership], command: bytes) -> PendingRequest:
         """Queue a change to the membership ``change(current)``. ``command`` announces it to the state machines."""
-        waiter = Waiter()
+        waiter = PendingRequest()
 
         def append() -> None:
             target = readable(change(self.core.log.membership))
@@ -150,9 +150,9 @@ class Driver:
         self._enqueue(append, waiter)
         return waiter
 
-    def read_index(self) -> Waiter:
+    def read_index(self) -> PendingRequest:
         """Queue a ReadIndex request. The waiter yields the read index once that is applied on this node."""
-        waiter = Waiter()
+        waiter = PendingRequest()
 
         def read() -> None:
             token = self.waiters.expect_read(waiter)
@@ -165,9 +165,9 @@ class Driver:
         self._enqueue(read, waiter)
         return waiter
 
-    def transfer_leadership(self, target: str) -> Waiter:
+    def transfer_leadership(self, target: str) -> PendingRequest:
         """Queue a leadership transfer. The waiter completes when the transfer has started."""
-        waiter = Waiter()
+        waiter = PendingRequest()
 
         def transfer() -> None:
             self.core.transfer_leadership(target)
@@ -193,7 +193,7 @@ class Driver:
         if self.is_leader:
             self.core.tell_commit()
 
-    def _enqueue(self, action: Callable[[], None], waiter: Waiter | None = None) -> None:
+    def _enqueue(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> None:
         """Run ``action`` in the next turn, and pass its :class:`RaftError` or :class:`ConfigurationError` to
         ``waiter``.
 
@@ -208,7 +208,7 @@ class Driver:
         if len(self._requests) >= _INBOX:
             raise ProposalDropped(f"too many pending Raft requests ({_INBOX}); try again later")
 
-    def forget(self, waiter: Waiter) -> None:
+    def forget(self, waiter: PendingRequest) -> None:
         """Drop the waiter of an abandoned proposal. The proposal may still be applied."""
         self.waiters.forget(waiter)
 

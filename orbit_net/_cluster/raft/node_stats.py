@@ -17,7 +17,7 @@ from orbit_net._base.observe.raft import (
     proposal_numbers,
 )
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.raft.waiters import Waiter
+from orbit_net._cluster.raft.waiters import PendingRequest
 from orbit_net.errors import OutcomeUnknown
 from orbit_net.model import context_of
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.messages import Context, Entry, Ready
 
 
-class ReportedWaiter(Waiter):
+class ReportedWaiter(PendingRequest):
     """A proposal's waiter that emits ``ProposalStarted`` and ``ProposalEnded``."""
 
     __slots__ = ("_node", "_number", "began")

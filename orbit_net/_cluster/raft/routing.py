@@ -17,7 +17,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import instance
 from orbit_net._cluster.raft.convert import message_to_proto
 from orbit_net._cluster.raft.core.messages import AppendEntriesResponse, VoteResponse
-from orbit_net._cluster.raft.waiters import Waiter
+from orbit_net._cluster.raft.waiters import PendingRequest
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class ReplyRouter:
 
     def __init__(self) -> None:
         self._replies: dict[str, ReplyQueue] = {}
-        self._asked: dict[int, Waiter] = {}
+        self._asked: dict[int, PendingRequest] = {}
         self._context = _LOCAL_CONTEXT
 
     def attach(self, node: str, replies: ReplyQueue) -> None:
@@ -63,7 +63,7 @@ class ReplyRouter:
         """
         self._context += 1
         context = self._context
-        waiter = self._asked[context] = Waiter()
+        waiter = self._asked[context] = PendingRequest()
         receive(replace(message, context=context))
         try:
             with anyio.fail_after(_TIMEOUT + size / _SLOWEST_DISK):

@@ -26,7 +26,7 @@ class Applied:
     result: Any
 
 
-class Waiter:
+class PendingRequest:
     """A future for one task. ``done`` is true once it has a result or an error.
 
     ``context`` is the proposer's trace context.
@@ -85,10 +85,10 @@ class Waiters:
     """The waiters of one node, by log index or read token."""
 
     def __init__(self) -> None:
-        self.entries: dict[int, Waiter] = {}
+        self.entries: dict[int, PendingRequest] = {}
         """The waiters of proposals, by log index."""
-        self._reads: dict[int, Waiter] = {}
-        self._confirmed: list[tuple[int, int, Waiter]] = []
+        self._reads: dict[int, PendingRequest] = {}
+        self._confirmed: list[tuple[int, int, PendingRequest]] = []
         self._tokens = 0
         self.term = 0
         """The term of the last applied entry."""
@@ -96,7 +96,7 @@ class Waiters:
     def __len__(self) -> int:
         return len(self.entries) + len(self._reads) + len(self._confirmed)
 
-    def expect(self, waiter: Waiter, index: int, term: int) -> None:
+    def expect(self, waiter: PendingRequest, index: int, term: int) -> None:
         """Register ``waiter`` for the entry at ``index`` and ``term``.
 
         An existing waiter for that index is from an earlier term, so its entry has been overwritten.
@@ -107,12 +107,12 @@ class Waiters:
             former.fail(ProposalDropped("the entry was overwritten by another leader"))
         self.entries[index] = waiter
 
-    def forget(self, waiter: Waiter) -> None:
+    def forget(self, waiter: PendingRequest) -> None:
         """Unregister a waiter."""
         if self.entries.get(waiter.index) is waiter:
             del self.entries[waiter.index]
 
-    def expect_read(self, waiter: Waiter) -> int:
+    def expect_read(self, waiter: PendingRequest) -> int:
         """Register ``waiter`` for a read, and return its token."""
         self._tokens += 1
         self._reads[self._tokens] = waiter
@@ -196,7 +196,7 @@ class Conditions:
     """Tasks that wait for a predicate, which is checked after each driver turn."""
 
     def __init__(self) -> None:
-        self.waiting: list[tuple[Callable[[], bool], Waiter]] = []
+        self.waiting: list[tuple[Callable[[], bool], PendingRequest]] = []
 
     def check(self, failure: Exception | None) -> None:
         """Wake the tasks whose predicate holds, or fail all of them with ``failure``."""
@@ -211,7 +211,7 @@ class Conditions:
         """Wait until ``condition()`` holds; raises :class:`OutcomeUnknown` after ``timeout`` seconds."""
         if condition():
             return
-        waiter = Waiter()
+        waiter = PendingRequest()
         self.waiting.append((condition, waiter))
         try:
             with anyio.fail_after(timeout):

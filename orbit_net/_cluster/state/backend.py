@@ -30,7 +30,7 @@ class Locked(CommitFailed):
     """Another transaction holds a lock. A commit with this outcome was not applied, and may be sent again."""
 
 
-class Backend(Protocol):
+class StoreBackend(Protocol):
     """A database that executes batches. Every call ends within its timeout; failures are :class:`StorageError`."""
 
     name: str

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
     from orbit_net._base.aio.backend import Wakeup
-    from orbit_net._cluster.state.backend import Backend, Commit
+    from orbit_net._cluster.state.backend import Commit, StoreBackend
     from orbit_net._cluster.state.store import Due, Record
 
 _OPERATIONS: Final = 127
@@ -75,7 +75,7 @@ class BatchedStore(Openable):
     locked is repeated for ``timeout`` seconds, and holds up no batch meanwhile.
     """
 
-    def __init__(self, backend: Backend, timeout: float) -> None:
+    def __init__(self, backend: StoreBackend, timeout: float) -> None:
         self.backend = backend
         self._timeout = timeout
         self._loads = _Queue(StorageError)

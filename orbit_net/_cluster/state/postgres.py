@@ -21,7 +21,7 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from orbit_net._cluster.state.postgres_connection import Connection, Statement
+    from orbit_net._cluster.state.postgres_connection import PostgresConnection, Statement
     from orbit_net._cluster.state.postgres_settings import PostgresSettings
     from orbit_net._cluster.state.store import Write
 
@@ -112,7 +112,7 @@ def postgres_backend(settings: PostgresSettings, namespace: str, *, connections:
 class _Session:
     """A :class:`~orbit_net._cluster.state.sql.Session`."""
 
-    def __init__(self, name: str, connection: Connection, namespace: str, timeout: float) -> None:
+    def __init__(self, name: str, connection: PostgresConnection, namespace: str, timeout: float) -> None:
         self._name = name
         self._connection = connection
         self._namespace = namespace

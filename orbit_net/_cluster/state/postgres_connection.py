@@ -58,7 +58,7 @@ def describe(error: BaseException) -> tuple[type[StorageError], str]:
     return kind, "closed by the server" if str(cause) == "network error" else str(cause) or type(cause).__name__
 
 
-class Connection(CoreConnection):  # type: ignore[misc]
+class PostgresConnection(CoreConnection):  # type: ignore[misc]
     """A pg8000 connection that enforces ``channel_binding`` and ``require_auth``, and keeps no state on the server."""
 
     def __init__(self, settings: PostgresSettings, host: Host, connected: socket.socket) -> None:
@@ -175,7 +175,7 @@ class Connector:
         default = "read-write" if len(settings.hosts) > 1 else "primary"
         self._must_write = settings.parameters.get("target_session_attrs", default) == "read-write"
 
-    def connect(self) -> Connection:
+    def connect(self) -> PostgresConnection:
         """Return a new connection. The :class:`StorageError` has the cause for each host that was tried."""
         causes: list[str] = []
 
@@ -205,7 +205,7 @@ class Connector:
                     return connection
         raise failure(StorageError)
 
-    def _connect(self, host: Host, family: int, address: Any) -> Connection:
+    def _connect(self, host: Host, family: int, address: Any) -> PostgresConnection:
         mode = "disable" if host.is_socket else self._settings.parameters["sslmode"]
         try:
             return self._open(host, family, address, tls=mode not in ("disable", "allow"))
@@ -214,7 +214,7 @@ class Connector:
                 raise
         return self._open(host, family, address, tls=True)
 
-    def _open(self, host: Host, family: int, address: Any, *, tls: bool) -> Connection:
+    def _open(self, host: Host, family: int, address: Any, *, tls: bool) -> PostgresConnection:
         parameters = self._settings.parameters
         context = tls_context(parameters) if tls else None
         deadline = time.monotonic() + self._connect_timeout
@@ -228,7 +228,7 @@ class Connector:
         try:
             if context is not None:
                 connected = start_tls(next_step(), context, host, parameters)
-            connection = Connection(self._settings, host, next_step())
+            connection = PostgresConnection(self._settings, host, next_step())
             next_step()
             [(is_standby, read_only)] = connection.run(
                 ("SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean",)

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 import anyio
 import anyio.lowlevel
 
+from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.timer import Timer
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, TransactionVote, Vote
@@ -81,7 +81,7 @@ class Exchange:
         self._more = Signal()
         self._heard = 0.0
         self._due = math.inf
-        self._alarm = Timer(lambda: self._due, self._expire)
+        self._alarm = Alarm(lambda: self._due, self._expire)
 
     @property
     def has_room(self) -> bool:

@@ -131,7 +131,7 @@ class Dispatcher:
         return f"<Dispatcher over {self._sender!r}>"
 
 
-class Waiter:
+class OutcomeWaiter:
     """The future of a caller that is committing a transaction. It has events for the decision and for completion."""
 
     __slots__ = ("decided", "error", "finished", "identity", "retryable", "state", "states")
@@ -371,7 +371,7 @@ class TransactionCoordinator(Openable):
         self._random = random
         self._latest_ms = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
-        self._waiters: dict[TransactionId, Waiter] = {}
+        self._waiters: dict[TransactionId, OutcomeWaiter] = {}
         self._before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
 
     # --- lifecycle -------------------------------------------------------------------------------
@@ -491,11 +491,11 @@ class TransactionCoordinator(Openable):
         """
         return (await self._commit(transaction_id)).result()
 
-    async def _commit(self, transaction_id: TransactionId) -> Waiter:
+    async def _commit(self, transaction_id: TransactionId) -> OutcomeWaiter:
         # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
         self._check()
         step = self._core.commit(transaction_id, current_backend().clock())
-        waiter = self._waiters[transaction_id] = Waiter(transaction_id)
+        waiter = self._waiters[transaction_id] = OutcomeWaiter(transaction_id)
         if observed.transactions is not None:
             self._emit("prepare", transaction_id)
         self._driver.do(step)

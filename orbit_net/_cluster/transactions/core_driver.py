@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import anyio
 
+from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._base.aio.timer import Timer
 from orbit_net._cluster.transactions.core.step import Step
 from orbit_net._cluster.transactions.journal import Journal
 from orbit_net._rpc.deadline import detached
@@ -63,7 +63,7 @@ class CoreDriver(Generic[Record]):
         self.failure: StorageError | None = None
         self._core = core
         self._journal: Journal[Record] = Journal(log, self._fail)
-        self._alarm = Timer(core.due, self._tick)
+        self._alarm = Alarm(core.due, self._tick)
         self._tasks = TaskOwner(kind)
         self._send = send
         self._publish = publish

@@ -88,7 +88,7 @@ class _DiskRecords:
         self._lock = Lock()  # a checkpoint must see the contents between two batches
 
     def _read(self) -> None:
-        """Recover the contents. Raises :class:`StorageError`, or :class:`StorageDamaged` for corruption."""
+        """Recover the contents. Raises :class:`StorageError`, or :class:`StorageCorrupted` for corruption."""
         check_folder(self._log.path, TRANSACTION_LOG, self._files)
         batches = self._log.load()
         try:
@@ -181,7 +181,7 @@ class DiskLog(_DiskRecords):
 
     It keeps each commit decision until all participants acknowledge it.
 
-    Acknowledged writes are recovered, or :meth:`load` raises :class:`StorageDamaged` with a remedy. ``writes`` counts
+    Acknowledged writes are recovered, or :meth:`load` raises :class:`StorageCorrupted` with a remedy. ``writes`` counts
     the appended batches of records, each of which takes one ``fsync``. ``files`` and ``random`` are for simulations.
 
     If ``directory`` is called ``decisions``, :meth:`load` migrates an earlier release's SQLite log ``decisions.db``

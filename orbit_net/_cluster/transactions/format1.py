@@ -14,7 +14,7 @@ from orbit_net._cluster.transactions.core.records import Decided, Failed, Kept, 
 from orbit_net._cluster.transactions.encoding import actor_from_json
 from orbit_net._cluster.transactions.transaction_id import TransactionId
 from orbit_net._cluster.wal.folders import TRANSACTION_LOG, decoding
-from orbit_net.errors import StorageDamaged, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 from orbit_net.model import AddressableReference, NodeId, key_from_text
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ def read_format1(path: Path, tables: Tables) -> list[AnyRecord]:
     wal = path.with_name(f"{path.name}-wal")
     # SQLite would delete such a write-ahead log, and report an empty database.
     if wal.exists() and wal.stat().st_size and not (path.exists() and path.stat().st_size):
-        raise StorageDamaged(f"cannot migrate {path} from format 1: it is missing or empty, but {wal.name} has data")
+        raise StorageCorrupted(f"cannot migrate {path} from format 1: it is missing or empty, but {wal.name} has data")
     rows = _read_rows(path, tables)
     with decoding(path, TRANSACTION_LOG):
         return [tables[table](*row) for table, row in rows]
@@ -96,5 +96,5 @@ def _read_rows(path: Path, tables: Tables) -> list[tuple[str, tuple[Any, ...]]]:
         if code == "SQLITE_NOTADB":
             raise StorageError(f"{path} is not recognised as a transaction log: {error}") from error
         reason = "it is in use by another process" if code.startswith("SQLITE_BUSY") else error
-        kind = StorageDamaged if code.startswith("SQLITE_CORRUPT") else StorageError
+        kind = StorageCorrupted if code.startswith("SQLITE_CORRUPT") else StorageError
         raise kind(f"cannot migrate {path} from format 1: {reason}") from error

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.wal.batch import HEAD_BYTES, BrokenBatch, pack_batch, read_batch, whole_size
 from orbit_net._cluster.wal.manifest import CheckpointInfo
-from orbit_net.errors import StorageDamaged, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -50,7 +50,7 @@ class CheckpointWriter:
 class StoredCheckpoint:
     """An iterable over a checkpoint's chunks, which reads them from disk each time.
 
-    It raises :class:`StorageDamaged` for a corrupt or missing chunk, and :class:`StorageError` if a newer checkpoint
+    It raises :class:`StorageCorrupted` for a corrupt or missing chunk, and :class:`StorageError` if a newer checkpoint
     has replaced this one.
     """
 
@@ -82,8 +82,8 @@ def _read(file: OpenFile, info: CheckpointInfo, seed: int, path: Path) -> Iterat
         size = whole_size(file.read(at, HEAD_BYTES)) or HEAD_BYTES
         batch = read_batch(file.read(at, size), 0, number, checksum)
         if isinstance(batch, BrokenBatch):
-            raise StorageDamaged(f"{path} is damaged at byte {at} of {info.size}: {batch.reason}")
+            raise StorageCorrupted(f"{path} is damaged at byte {at} of {info.size}: {batch.reason}")
         yield batch.records[0]
         at, number, checksum = at + batch.end, number + 1, batch.checksum
     if (at, checksum) != (info.size, info.checksum):
-        raise StorageDamaged(f"{path} does not match the size and checksum in the manifest")
+        raise StorageCorrupted(f"{path} does not match the size and checksum in the manifest")

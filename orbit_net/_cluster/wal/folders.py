@@ -5,7 +5,7 @@
 - A folder without such data is new only if it holds nothing unknown. Otherwise it is rejected: the unknown files may be
   the data, in a format or a location that this version does not know.
 
-A rejection is a plain :class:`StorageError`, never :class:`StorageDamaged`, which invites replacing the files.
+A rejection is a plain :class:`StorageError`, never :class:`StorageCorrupted`, which invites replacing the files.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._cluster.wal.directory import NUMBERED, SET_ASIDE, LogDirectory
 from orbit_net._cluster.wal.files import LocalFiles
 from orbit_net._cluster.wal.manifest import Manifest
-from orbit_net.errors import CodecError, StorageDamaged, StorageError
+from orbit_net.errors import CodecError, StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -70,7 +70,7 @@ def check_folder(path: Path, layout: Layout, files: Files | None = None) -> None
         names = _relevant(path, files)
         own = [name for name in names if re.fullmatch(f"{layout.data}|{layout.other}", name)]
         if "manifest" in own:
-            with suppress(StorageDamaged):
+            with suppress(StorageCorrupted):
                 Manifest.decode(LogDirectory(path, files).read("manifest"), path / "manifest")
                 return
         if any(re.fullmatch(layout.data, name) for name in own):

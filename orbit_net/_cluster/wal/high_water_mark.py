@@ -6,7 +6,7 @@ import struct
 import zlib
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.errors import StorageDamaged
+from orbit_net.errors import StorageCorrupted
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -25,7 +25,7 @@ class HighWaterMark:
 
     It is written after each sync but not synced itself, so it survives a process crash and lags a few seconds after a
     power failure. That makes it a valid lower bound. A new file reads as zero; a corrupt one raises
-    :class:`StorageDamaged`.
+    :class:`StorageCorrupted`.
     """
 
     def __init__(self, file: OpenFile, path: Path) -> None:
@@ -39,7 +39,7 @@ class HighWaterMark:
             self.log_id, self.generation, self.number = _SLOT.unpack_from(newest)
             self._slot = slots.index(newest)
         elif any(map(any, slots)):  # an interrupted first write leaves zeros
-            raise StorageDamaged(f"{path} is damaged: checksum mismatch in both slots")
+            raise StorageCorrupted(f"{path} is damaged: checksum mismatch in both slots")
 
     def raise_to(self, generation: int, number: int) -> None:
         """Record a new mark in the older slot."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.wal.directory import checkpoint_name, segment_name
-from orbit_net.errors import StorageDamaged, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -64,7 +64,7 @@ class Manifest:
         """Read what :meth:`encode` wrote; raises :class:`StorageError`."""
         text = data[9:-1]
         if data != b"%08x %s\n" % (zlib.crc32(text), text):
-            raise StorageDamaged(f"{path} is damaged: checksum mismatch")
+            raise StorageCorrupted(f"{path} is damaged: checksum mismatch")
         try:
             fields: dict[str, Any] = read_json(text)
             version = fields.pop("format")

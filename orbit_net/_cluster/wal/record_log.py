@@ -18,7 +18,7 @@ from orbit_net._cluster.wal.files import LocalFiles
 from orbit_net._cluster.wal.high_water_mark import HighWaterMark
 from orbit_net._cluster.wal.manifest import Manifest, SegmentInfo
 from orbit_net._cluster.wal.segment import Segment
-from orbit_net.errors import StorageDamaged, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -46,7 +46,7 @@ class RecordLog:
     - ``mark``: the last acknowledged write.
     - ``lock``: excludes other processes.
 
-    A torn final write is truncated on load. Any other missing, changed or stale file raises :class:`StorageDamaged`,
+    A torn final write is truncated on load. Any other missing, changed or stale file raises :class:`StorageCorrupted`,
     whose message ends with ``advice``. After the first disk error every call raises :class:`StorageError`, because the
     disk contents are unknown after a failed sync.
     """
@@ -105,7 +105,7 @@ class RecordLog:
         """Create a new log. An interrupted creation leaves only empty files; any data implies a lost manifest."""
         directory = self._directory
         if mark.generation or any(map(directory.size, directory.numbered())):
-            raise StorageDamaged(f"{directory.path / 'manifest'} is missing, but the directory holds data of a log")
+            raise StorageCorrupted(f"{directory.path / 'manifest'} is missing, but the directory holds data of a log")
         mark.log_id = mark.log_id or self._random.randrange(1, 2**64)  # an interrupted creation may have assigned one
         mark.raise_to(0, 0)
         mark.sync()
@@ -135,7 +135,7 @@ class RecordLog:
         return 0 if self._segment is None else self._segment.number
 
     def read_checkpoint(self) -> Iterator[bytes]:
-        """Yield the chunks of the latest checkpoint. Raises :class:`StorageDamaged` during the iteration."""
+        """Yield the chunks of the latest checkpoint. Raises :class:`StorageCorrupted` during the iteration."""
         stored = self.stored_checkpoint
         if stored is not None:
             pieces = iter(stored)
@@ -264,9 +264,9 @@ class RecordLog:
             raise StorageError(f"{path} is unusable after an earlier error: {self._failure}") from self._failure
         try:
             return action()
-        except StorageDamaged as error:
+        except StorageCorrupted as error:
             self._failure = error
-            raise StorageDamaged(f"{error}. {self._advice}") from error
+            raise StorageCorrupted(f"{error}. {self._advice}") from error
         except (OSError, StorageError) as error:
             self._failure = error
             raise StorageError(f"{path}: {error}") from error
@@ -289,7 +289,7 @@ def _seed(*numbers: int) -> int:
 
 
 def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) -> tuple[list[Batch], Segment]:
-    """Return the current batches and the segment to append to. Raises :class:`StorageDamaged`."""
+    """Return the current batches and the segment to append to. Raises :class:`StorageCorrupted`."""
     _check_files(directory, manifest, mark)
     batches: list[Batch] = []
     last = manifest.segments[-1]
@@ -297,7 +297,7 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
     for info in manifest.segments:
         path = directory.path / segment_name(info.file)
         if (info.first, info.checksum) != (number + 1, checksum):
-            raise StorageDamaged(
+            raise StorageCorrupted(
                 f"the log segment {path} starts with write {info.first}, but the previous segment ends with {number}"
             )
         data, size = directory.read(path.name), 0
@@ -306,11 +306,11 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
             if isinstance(batch, BrokenBatch):
                 if batch.torn and info is last:
                     break
-                raise StorageDamaged(f"{path} is damaged at byte {size} of {len(data)}: {batch.reason}")
+                raise StorageCorrupted(f"{path} is damaged at byte {size} of {len(data)}: {batch.reason}")
             batches.append(batch)
             number, checksum, size = batch.number, batch.checksum, batch.end
     if number < mark.number:
-        raise StorageDamaged(
+        raise StorageCorrupted(
             f"the log in {directory.path} ends with write {number}, but {mark.number} were acknowledged"
         )
     file = directory.open(segment_name(last.file))
@@ -322,18 +322,18 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
 
 
 def _check_files(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) -> None:
-    """Raise :class:`StorageDamaged` if the files are from different logs or different points in time."""
+    """Raise :class:`StorageCorrupted` if the files are from different logs or different points in time."""
     path = directory.path
     if mark.log_id != manifest.log_id:
-        raise StorageDamaged(f"{path / 'mark'} and {path / 'manifest'} belong to different logs")
+        raise StorageCorrupted(f"{path / 'mark'} and {path / 'manifest'} belong to different logs")
     if mark.generation > manifest.generation:
-        raise StorageDamaged(
+        raise StorageCorrupted(
             f"{path / 'manifest'} is an old copy: it has generation {manifest.generation}, expected {mark.generation}"
         )
     there = directory.numbered()
     for name in sorted(manifest.files.difference(there)):
-        raise StorageDamaged(f"{path / name} is missing")
+        raise StorageCorrupted(f"{path / name} is missing")
     # A segment is listed in the manifest before it is written. (Checkpoint names sort before segment names.)
     for name in there:
         if name > segment_name(manifest.segments[-1].file) and directory.size(name):
-            raise StorageDamaged(f"{path / name} is newer than {path / 'manifest'}")
+            raise StorageCorrupted(f"{path / name} is newer than {path / 'manifest'}")

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.grpclib_events import GrpclibEvents
     from orbit_net._rpc.client.lifecycle import Call
     from orbit_net._rpc.client.retry.budget import HedgingStats
-    from orbit_net._rpc.client.retry.call_stream import CallStream
+    from orbit_net._rpc.client.retry.call_stream import AttemptStream
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.interceptor import CallHooks
@@ -354,7 +354,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if stream is not None:
             stream.send_end()
 
-    async def _stream_to_send(self) -> CallStream | None:
+    async def _stream_to_send(self) -> AttemptStream | None:
         """Return a stream that accepts messages, retrying if necessary; None if the call has ended with OK."""
         while True:
             stream = await self._call.connected()
@@ -481,7 +481,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             raise StopAsyncIteration
         return message
 
-    async def _stream_to_receive(self) -> CallStream:
+    async def _stream_to_receive(self) -> AttemptStream:
         """Return the stream to receive from. A client-streaming call may receive first, which sends its headers."""
         if not self._requested:
             if not self._client_streaming and self._call.failure is None:
@@ -496,7 +496,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         self._headers_read = True
         self._call.replay.commit()
 
-    async def _decode(self, data: bytes, stream: CallStream) -> Reply:
+    async def _decode(self, data: bytes, stream: AttemptStream) -> Reply:
         self._received += 1
         if self._received > 1 and not self._server_streaming:
             raise self._call.error(_EXTRA_REPLY)
@@ -510,7 +510,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             message = await self._hooks.received(message)
         return cast("Reply", message)
 
-    def _decompress(self, data: bytes, stream: CallStream) -> bytes:
+    def _decompress(self, data: bytes, stream: AttemptStream) -> bytes:
         """Decompress a message in the application's task, so that the connection's reader is not held up."""
         encoding = None if stream.headers is None else stream.headers.encoding
         settings, limit = self._context.settings, self._method.max_receive
@@ -531,7 +531,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         except ValueError as error:
             raise self._call.error(Failure(Status.INTERNAL, str(error))) from None
 
-    async def _dispatch_metadata(self, stream: CallStream, *, ended: bool = True) -> None:
+    async def _dispatch_metadata(self, stream: AttemptStream, *, ended: bool = True) -> None:
         """Pass the headers, and the trailers if ``ended``, to the hooks, which may change the metadata."""
         if self._initial is None and (stream.headers is not None or stream.trailers is not None):
             initial = MultiDict() if stream.headers is None else self._metadata(stream.headers)
@@ -542,7 +542,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
     # --- the end ---------------------------------------------------------------------------------
 
-    def _outcome(self, stream: CallStream) -> Outcome:
+    def _outcome(self, stream: AttemptStream) -> Outcome:
         """Return the outcome of a stream that the server has ended."""
         outcome = outcome_of(stream.trailers, stream.headers)
         # A response cardinality violation is UNIMPLEMENTED (gRPC's statuscodes.md).
@@ -550,7 +550,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             return Outcome(Status.UNIMPLEMENTED, "a unary call ended with OK and without a message")
         return outcome
 
-    def _deliver(self, stream: CallStream) -> None:
+    def _deliver(self, stream: AttemptStream) -> None:
         """Take the end of the last attempt as the end of the call, and raise unless its status is OK."""
         if stream.failure is not None:
             raise self._call.error(stream.failure)

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
     from orbit_net._rpc.client.response import Outcome
     from orbit_net._rpc.client.retry.budget import HedgingStats
-    from orbit_net._rpc.client.retry.call_stream import CallStream
+    from orbit_net._rpc.client.retry.call_stream import AttemptStream
     from orbit_net._rpc.client.transport import StreamSource
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.connection import Connection
@@ -94,7 +94,7 @@ class Call:
 
     # Class-level defaults: assigning these on every call costs more than requesting a stream.
     state: CallState = _IDLE
-    stream: CallStream | None = None
+    stream: AttemptStream | None = None
     peer: Peer | None = None
     failure: Failure | None = None
     hedging: HedgingStats | None = None
@@ -217,7 +217,7 @@ class Call:
         if self.stream is None and self.recorder is not None:
             self.recorder.emit_delay()
 
-    async def connected(self) -> CallStream:
+    async def connected(self) -> AttemptStream:
         """Wait for a stream, starting an attempt if none is in progress. Several tasks may wait.
 
         Cancelling the last waiter takes the call out of the transport's queue; the next operation submits it again.
@@ -297,7 +297,7 @@ class Call:
             stream.meter = getattr(self._watcher, "meter", None)
         return stream
 
-    def attach(self, stream: CallStream, peer: Peer) -> None:
+    def attach(self, stream: AttemptStream, peer: Peer) -> None:
         """Continue on ``stream``, on which all messages so far have been queued."""
         self.stream = stream
         self.peer = peer
@@ -366,7 +366,7 @@ class Call:
 
     # --- retries ---------------------------------------------------------------------------------
 
-    async def retry(self, stream: CallStream) -> bool:
+    async def retry(self, stream: AttemptStream) -> bool:
         """Replace ``stream``, which has failed or ended, with that of a new attempt. Return False if there is none.
 
         Waits for the backoff and for a connection. The sending and the receiving task may both call this for the same
@@ -377,11 +377,11 @@ class Call:
         await self.connected()
         return True
 
-    def may_retry(self, stream: CallStream) -> bool:
+    def may_retry(self, stream: AttemptStream) -> bool:
         """Return whether the status with which ``stream`` ended allows another attempt."""
         return self._uncommitted(stream) and self._retries_used().eligible(outcome_of(stream.trailers).status)
 
-    def _uncommitted(self, stream: CallStream) -> bool:
+    def _uncommitted(self, stream: AttemptStream) -> bool:
         return stream.headers is None and not self.replay.committed and self.state < _FAILED
 
     def _retries_used(self) -> RetryState:
@@ -389,7 +389,7 @@ class Call:
             self._retry_state = RetryState(self._retry_policy, self._retries.throttle, self._retries.max_attempts)
         return self._retry_state
 
-    def _abandon(self, stream: CallStream) -> bool:
+    def _abandon(self, stream: AttemptStream) -> bool:
         """Release ``stream`` if another attempt follows it, and return whether one does."""
         if not self._uncommitted(stream):
             return False

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._rpc.http2.metadata import decode_binary, decode_message
 from orbit_net._rpc.http2.non_grpc_body import http_fault
 from orbit_net._rpc.transport.stream import Failure
-from orbit_net.errors import CallReset, Refused, RpcError
+from orbit_net.errors import CallReset, ConnectionRefused, RpcError
 from orbit_net.status import STATUS_BY_NUMBER, STATUS_BY_TEXT, Status
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def error_of(failure: Failure, cause: BaseException | None) -> RpcError:
     kind = RpcError
     if failure.status is Status.UNAVAILABLE:
         if cause is not None and isinstance(cause.__cause__, ConnectionRefusedError):
-            kind = Refused
+            kind = ConnectionRefused
     elif failure.error_code is not None:
         kind = CallReset
     return kind(failure.status, failure.message)

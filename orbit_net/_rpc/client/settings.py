@@ -19,7 +19,7 @@ from orbit_net._base.validation import (
     wholes,
 )
 from orbit_net._rpc.client.backoff import BackoffPolicy
-from orbit_net._rpc.http2 import KeepaliveSettings, LifeSettings, PatienceSettings, WireSettings
+from orbit_net._rpc.http2 import ConnectionAgeSettings, KeepaliveSettings, PeerTimeoutSettings, WireSettings
 from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
 from orbit_net._rpc.transport.connection_timers import UpkeepSettings
 
@@ -136,7 +136,7 @@ class ChannelSettings:
             keepalive = replace(keepalive, time=slower * keepalive.interval, permit_without_calls=False)
         return UpkeepSettings(
             keepalive=keepalive,
-            life=LifeSettings(max_idle=self.idle_timeout),
-            patience=PatienceSettings(handshake=inf, stall=inf),
+            life=ConnectionAgeSettings(max_idle=self.idle_timeout),
+            patience=PeerTimeoutSettings(handshake=inf, stall=inf),
             adaptive_window=self.adaptive_window,
         )

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from orbit_net._base.observe.connections import (
-    BreakerMoved,
+    BreakerStateChanged,
     OutlierEjected,
-    OutlierReturned,
-    OutlierSpared,
+    OutlierEjectionSkipped,
+    OutlierUnejected,
     PoolConnectionClosed,
     PoolConnectionOpened,
     PoolConnectionReused,
@@ -35,7 +35,7 @@ def emit_state(target: str, route: str | None, before: Connectivity, after: Conn
 def emit_breaker(target: str, before: BreakerState, after: BreakerState) -> None:
     """Emit a circuit breaker's state change."""
     if observed.connections is not None:
-        observed.connections.tell(BreakerMoved(target, before.value, after.value))
+        observed.connections.tell(BreakerStateChanged(target, before.value, after.value))
 
 
 def emit_pool(target: str, *, opened: int = 0, reused: int = 0, closed: int = 0) -> None:
@@ -62,11 +62,13 @@ def emit_weights(
 def emit_outlier(target: str, address: str, rule: str, spared: str | None) -> None:
     """Emit that an outlier was ejected or, with the reason in ``spared``, that its ejection was skipped."""
     if observed.connections is not None:
-        outcome = OutlierSpared(target, address, rule, spared) if spared else OutlierEjected(target, address, rule)
+        outcome = (
+            OutlierEjectionSkipped(target, address, rule, spared) if spared else OutlierEjected(target, address, rule)
+        )
         observed.connections.tell(outcome)
 
 
 def emit_unejected(target: str, address: str) -> None:
     """Emit that a backend's ejection has ended."""
     if observed.connections is not None:
-        observed.connections.tell(OutlierReturned(target, address))
+        observed.connections.tell(OutlierUnejected(target, address))

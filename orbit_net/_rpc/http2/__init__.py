@@ -3,8 +3,8 @@
 from typing import TYPE_CHECKING
 
 from orbit_net._base.deprecation import renamed_names
-from orbit_net._rpc.http2.connection import Connection
-from orbit_net._rpc.http2.connection_age import LifeSettings
+from orbit_net._rpc.http2.connection import H2Connection
+from orbit_net._rpc.http2.connection_age import ConnectionAgeSettings
 from orbit_net._rpc.http2.counters import Counters
 from orbit_net._rpc.http2.events import (
     ConnectionFailed,
@@ -24,24 +24,24 @@ from orbit_net._rpc.http2.header_block import HeaderBlock
 from orbit_net._rpc.http2.hpack import HeaderTemplate
 from orbit_net._rpc.http2.keepalive import KeepaliveSettings, ServerKeepaliveSettings
 from orbit_net._rpc.http2.limits import FloodLimits
-from orbit_net._rpc.http2.peer_timeouts import PatienceSettings
+from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings
 from orbit_net._rpc.http2.settings import WireSettings
 
 __all__ = [
-    "Connection",
+    "ConnectionAgeSettings",
     "ConnectionFailed",
     "Counters",
     "Event",
     "FloodLimits",
     "GoAwayReceived",
+    "H2Connection",
     "HeaderBlock",
     "HeaderTemplate",
     "HeadersReceived",
     "KeepaliveSettings",
     "LateTrailers",
-    "LifeSettings",
     "MessagesReceived",
-    "PatienceSettings",
+    "PeerTimeoutSettings",
     "PingAcknowledged",
     "ServerKeepaliveSettings",
     "SettingsReceived",
@@ -52,5 +52,7 @@ __all__ = [
     "WireSettings",
 ]
 
-if not TYPE_CHECKING:
-    __getattr__ = renamed_names(__name__, {"Traffic": "orbit_net._rpc.http2.Counters"})
+if not TYPE_CHECKING:  # the names of the former orbit_net.wire
+    __getattr__ = renamed_names(
+        __name__, {"Connection": "orbit_net._rpc.http2.H2Connection", "Traffic": "orbit_net._rpc.http2.Counters"}
+    )

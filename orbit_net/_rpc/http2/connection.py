@@ -1,7 +1,7 @@
 """The sans-IO state machine of one HTTP/2 connection that carries gRPC.
 
-:meth:`Connection.receive_data` turns received bytes into events. ``send_message``, ``reset_stream`` and similar methods
-queue frames, and :meth:`Connection.data_to_send` returns what may be written now. A peer's error becomes a
+:meth:`H2Connection.receive_data` turns received bytes into events. ``send_message``, ``reset_stream`` and others
+queue frames, and :meth:`H2Connection.data_to_send` returns what may be written now. A peer's error becomes a
 :class:`~orbit_net._rpc.http2.events.ConnectionFailed` (with GOAWAY queued) or
 :class:`~orbit_net._rpc.http2.events.StreamFailed` event. A caller's error raises
 :class:`~orbit_net.errors.LocalProtocolError` and changes nothing.
@@ -47,13 +47,13 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import Field, HeaderBlock
     from orbit_net._rpc.http2.keepalive import PingStrikes
     from orbit_net._rpc.http2.limits import FloodLimits
-    from orbit_net._rpc.http2.stream import Stream
+    from orbit_net._rpc.http2.stream import H2Stream
 
 
 _SEND_BUDGET: Final = 262_144
 
 
-class Connection:
+class H2Connection:
     """One end of an HTTP/2 connection, created with its preface and SETTINGS already queued.
 
     On a server, ``strikes`` counts the client's too frequent keepalive pings, to enforce the limit of gRFC A8.
@@ -128,7 +128,7 @@ class Connection:
         """Fail the connection for a peer's error, such as a timeout, and return the events."""
         return [] if self.failure is not None else self._goaways.fail(error)
 
-    def break_streams(self, streams: Iterable[Stream], error_code: int, reason: str, status: Status) -> list[Event]:
+    def break_streams(self, streams: Iterable[H2Stream], error_code: int, reason: str, status: Status) -> list[Event]:
         """Reset streams for a peer's error, such as a stall, and return the events.
 
         The connection fails if this exceeds the limit on resets.
@@ -386,7 +386,7 @@ class Connection:
         return True
 
     def _send_headers(
-        self, stream: Stream, template: HeaderTemplate, extra: Sequence[Field], early: Sequence[Field] = ()
+        self, stream: H2Stream, template: HeaderTemplate, extra: Sequence[Field], early: Sequence[Field] = ()
     ) -> None:
         step = self._grammar[stream.send_phase].get(ON_HEADERS)
         if step is None:

@@ -16,8 +16,8 @@ AGE_JITTER: Final = 0.1
 
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
-class LifeSettings:
-    """A server's maximum connection age and idle time (gRFC A9). Also named ``ConnectionAgeSettings``.
+class ConnectionAgeSettings:
+    """A server's maximum connection age and idle time (gRFC A9).
 
     A connection is drained with GOAWAY ``max_idle`` after its last call, or ``max_age`` (± 10 %) after it was opened;
     no call is lost. Calls that are still open ``age_grace`` after the maximum age fail with UNAVAILABLE. Values are
@@ -48,7 +48,7 @@ class ConnectionAge:
 
     __slots__ = ("_aborts_at", "_ages_at", "_draining", "_grace", "_max_idle")
 
-    def __init__(self, settings: LifeSettings, *, born: float, chance: float) -> None:
+    def __init__(self, settings: ConnectionAgeSettings, *, born: float, chance: float) -> None:
         age = _NEVER if settings.max_age is None else settings.max_age * (1 + AGE_JITTER * chance)
         self._max_idle = _NEVER if settings.max_idle is None else settings.max_idle
         self._grace = _NEVER if settings.age_grace is None else settings.age_grace
@@ -77,4 +77,4 @@ class ConnectionAge:
         return Retirement(b"max_age")
 
 
-ConnectionAgeSettings = LifeSettings
+LifeSettings = ConnectionAgeSettings

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit_net._rpc.http2.outbox import Outbox
-    from orbit_net._rpc.http2.stream import Stream
+    from orbit_net._rpc.http2.stream import H2Stream
 
 
 class FlowControl:
@@ -25,7 +25,7 @@ class FlowControl:
 
     __slots__ = ("_nobody_waits", "_outbox", "_streams", "dry", "loan", "window")
 
-    def __init__(self, size: int, loan: int, streams: Mapping[int, Stream], outbox: Outbox) -> None:
+    def __init__(self, size: int, loan: int, streams: Mapping[int, H2Stream], outbox: Outbox) -> None:
         self.window = ReceiveWindow(size)
         self.dry = DEFAULT_MAX_FRAME_SIZE
         self.loan = loan
@@ -33,7 +33,7 @@ class FlowControl:
         self._outbox = outbox
         self._nobody_waits = True  # cached result of the last scan, valid until the next expect()
 
-    def take(self, stream: Stream, size: int) -> bool:
+    def take(self, stream: H2Stream, size: int) -> bool:
         """Return credit for ``size`` bytes that the application has consumed."""
         # If the stream was released first, its credit is already returned.
         if size > stream.unread:
@@ -63,12 +63,12 @@ class FlowControl:
             self.window.resize(size)
             self._outbox.control(window_update_frame(0, more))
 
-    def settle(self, stream: Stream) -> None:
+    def settle(self, stream: H2Stream) -> None:
         """Return all unread bytes of a released stream to the connection's window."""
         self.drop(stream.unread)
         stream.unread = 0
 
-    def expect(self, stream: Stream) -> bool:
+    def expect(self, stream: H2Stream) -> bool:
         """Note that a task waits for a stream's next message, and extend the windows if it does not fit them."""
         stream.wanted = True
         self._nobody_waits = False
@@ -92,7 +92,7 @@ class FlowControl:
         self._outbox.control(window_update_frame(0, self.window.lend(self.dry + self.loan)))
         return True
 
-    def lend(self, stream: Stream) -> bool:
+    def lend(self, stream: H2Stream) -> bool:
         """Extend the windows so that the awaited message fits.
 
         Padding counts against them (RFC 9113 §6.9.1), so one frame's maximum padding is added each time.

@@ -21,7 +21,7 @@ from orbit_net._rpc.http2.frames import (
 if TYPE_CHECKING:
     from orbit_net._rpc.http2.hpack import HeaderEncoder
     from orbit_net._rpc.http2.settings import WireSettings
-    from orbit_net._rpc.http2.stream import Stream
+    from orbit_net._rpc.http2.stream import H2Stream
 
 
 _BULK: Final = 16_384
@@ -58,13 +58,13 @@ class Outbox:
         self._encoder = encoder
         self._control: list[bytes | memoryview] = []
         self._is_bulky = False
-        self._ready: deque[Stream] = deque()
-        self._starved: dict[int, Stream] = {}
+        self._ready: deque[H2Stream] = deque()
+        self._starved: dict[int, H2Stream] = {}
         self.control_size = 0
         self.data_frames = 0
         self.data_size = 0
-        self.drained: list[Stream] = []
-        self.finished: list[Stream] = []
+        self.drained: list[H2Stream] = []
+        self.finished: list[H2Stream] = []
         self.grants = 0
         self.high_water = settings.connection_high_water
         self.low_water = settings.send_high_water // 2
@@ -91,14 +91,14 @@ class Outbox:
         self._control.append(frame)
         self.control_size += len(frame)
 
-    def schedule(self, stream: Stream) -> None:
+    def schedule(self, stream: H2Stream) -> None:
         """Add a stream with pending output to the rotation."""
         # Trailers and an empty END_STREAM need no window (RFC 9113 §6.9).
         if not stream.queued and (stream.send_window > 0 or not stream.out_size):
             stream.queued = True
             self._ready.append(stream)
 
-    def drop(self, stream: Stream) -> None:
+    def drop(self, stream: H2Stream) -> None:
         """Discard a stream's pending output. It leaves the rotation at its next turn."""
         self.data_size -= stream.discard_output()
         self._starved.pop(stream.id, None)
@@ -138,7 +138,7 @@ class Outbox:
             return _gathered(parts)
         return [b"".join(parts)] if parts else []
 
-    def _turn(self, stream: Stream, parts: list[bytes | memoryview]) -> int:
+    def _turn(self, stream: H2Stream, parts: list[bytes | memoryview]) -> int:
         """Let one stream send one frame, and its end when nothing else is left; return the bytes of payload."""
         size = stream.out_size
         stream.queued = False
@@ -176,16 +176,16 @@ class Outbox:
             self._finish(stream)
         return size or 1
 
-    def _park(self, stream: Stream) -> None:
+    def _park(self, stream: H2Stream) -> None:
         if stream.send_window > 0:
             stream.queued = True
             self._starved[stream.id] = stream
 
-    def _note_drained(self, stream: Stream) -> None:
+    def _note_drained(self, stream: H2Stream) -> None:
         stream.watched = False
         self.drained.append(stream)
 
-    def _end(self, stream: Stream) -> bytes:
+    def _end(self, stream: H2Stream) -> bytes:
         """Encode the end of a stream; only now, because blocks must be encoded in the order of sending."""
         assert stream.tail is not None
         template, extra = stream.tail
@@ -194,7 +194,7 @@ class Outbox:
         block = self._encoder.encode(template, extra)
         return headers_frames(stream.id, block, end_stream=True, max_frame_size=self.max_frame_size)
 
-    def _finish(self, stream: Stream) -> None:
+    def _finish(self, stream: H2Stream) -> None:
         stream.tail = None
         self.finished.append(stream)
 

@@ -16,15 +16,15 @@ from orbit_net._base.validation import Seconds, seconds, settle
 from orbit_net.errors import RemoteProtocolError
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.http2.connection import Connection
+    from orbit_net._rpc.http2.connection import H2Connection
     from orbit_net._rpc.http2.events import Event
-    from orbit_net._rpc.http2.stream import Stream
+    from orbit_net._rpc.http2.stream import H2Stream
 
 
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
-class PatienceSettings:
-    """Timeouts for slow peers, in seconds or as timedeltas. Also named ``PeerTimeoutSettings``.
+class PeerTimeoutSettings:
+    """Timeouts for slow peers, in seconds or as timedeltas.
 
     Args:
         handshake: From connecting until the peer's SETTINGS, including the TLS handshake.
@@ -52,7 +52,7 @@ class PeerTimeouts:
 
     __slots__ = ("_born", "_settings", "_stalled", "_wire")
 
-    def __init__(self, wire: Connection, settings: PatienceSettings, *, born: float) -> None:
+    def __init__(self, wire: H2Connection, settings: PeerTimeoutSettings, *, born: float) -> None:
         self._wire = wire
         self._settings = settings
         self._born = born
@@ -83,7 +83,9 @@ class PeerTimeouts:
             self._check_connection(now)
         except RemoteProtocolError as error:
             return self._wire.fail(error)
-        text = f"the peer's flow-control window stayed closed for {self._settings.stall:g} s (PatienceSettings.stall)"
+        text = (
+            f"the peer's flow-control window stayed closed for {self._settings.stall:g} s (PeerTimeoutSettings.stall)"
+        )
         stalled = self._find_stalled(now)
         return self._wire.break_streams(stalled, ErrorCodes.ENHANCE_YOUR_CALM, text, Status.RESOURCE_EXHAUSTED)
 
@@ -103,7 +105,7 @@ class PeerTimeouts:
         if wire.unfinished_since is not None and now >= wire.unfinished_since + settings.frame:
             raise RemoteProtocolError(f"a frame or header block took more than {settings.frame:g} s")
 
-    def _find_stalled(self, now: float) -> list[Stream]:
+    def _find_stalled(self, now: float) -> list[H2Stream]:
         """Return the streams that have been blocked for too long. Any WINDOW_UPDATE counts as progress."""
         wire, before = self._wire, self._stalled
         if not wire.outbox.data_size:
@@ -131,4 +133,4 @@ class PeerTimeouts:
         return found
 
 
-PeerTimeoutSettings = PatienceSettings
+PatienceSettings = PeerTimeoutSettings

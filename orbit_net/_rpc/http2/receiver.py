@@ -1,4 +1,4 @@
-"""Handling of received frames: the receiving half of :class:`orbit_net._rpc.http2.Connection`."""
+"""Handling of received frames: the receiving half of :class:`orbit_net._rpc.http2.H2Connection`."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import HeaderBlock
     from orbit_net._rpc.http2.hpack import HeaderDecoder
     from orbit_net._rpc.http2.state import ConnectionState
-    from orbit_net._rpc.http2.stream import Stream
+    from orbit_net._rpc.http2.stream import H2Stream
 
 
 _PAIRS: Final = 64
@@ -345,7 +345,7 @@ class Receiver:
         if self._window.available < self._flow.dry:
             self._flow.relieve()
 
-    def _within_content(self, stream: Stream, size: int, *, ends: bool) -> bool:
+    def _within_content(self, stream: H2Stream, size: int, *, ends: bool) -> bool:
         """Check the body against its content-length (RFC 9113 §8.1.1). On a mismatch, reset and return False."""
         assert stream.content_left is not None
         stream.content_left -= size
@@ -354,7 +354,7 @@ class Receiver:
             return False
         return True
 
-    def _messages(self, stream: Stream, data: bytes, start: int, end: int) -> bool:
+    def _messages(self, stream: H2Stream, data: bytes, start: int, end: int) -> bool:
         """Report the messages that a payload completes; False when no more can be read from this stream."""
         events, deframer = self.events, stream.deframer
         messages: list[bytes] = []
@@ -378,11 +378,11 @@ class Receiver:
             events.append(failure)
         return failure is None
 
-    def _stop_reading(self, stream: Stream) -> None:
+    def _stop_reading(self, stream: H2Stream) -> None:
         """Discard further input. The credit for a partial message is returned when the stream is released."""
         stream.deaf = True
 
-    def _ended(self, stream: Stream) -> None:
+    def _ended(self, stream: H2Stream) -> None:
         if type(stream.deframer) is NonGrpcBody:
             self._foreign_end(stream, stream.deframer, None)
         elif not stream.deframer.between_messages:
@@ -397,7 +397,7 @@ class Receiver:
             self.events.append(StreamEnded(stream.id))
         self._half_closed(stream)
 
-    def _foreign_end(self, stream: Stream, body: NonGrpcBody, trailers: HeaderBlock | None) -> None:
+    def _foreign_end(self, stream: H2Stream, body: NonGrpcBody, trailers: HeaderBlock | None) -> None:
         try:
             block = body.finish(trailers)
         except MessageError as error:
@@ -407,11 +407,11 @@ class Receiver:
             self.events.append(TrailersReceived(stream.id, block))
             self._state.counters.refused += 1
 
-    def _half_closed(self, stream: Stream) -> None:
+    def _half_closed(self, stream: H2Stream) -> None:
         if stream.send_phase is DONE and stream.tail is None:
             self._state.close(stream)
 
-    def _data_for_nobody(self, stream: Stream | None, stream_id: int, flags: int, charge: int) -> None:
+    def _data_for_nobody(self, stream: H2Stream | None, stream_id: int, flags: int, charge: int) -> None:
         if stream is None:
             self.check_not_idle(stream_id, "DATA")
         self._flow.drop(charge)
@@ -479,7 +479,7 @@ class Receiver:
             return
         self._request(state.add_stream(stream_id), block, ends)
 
-    def _request(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
+    def _request(self, stream: H2Stream, block: HeaderBlock, ends: bool) -> None:
         if block.valid_as != (True, ends):
             fault = block.fault or _request_fault(block)
             if fault is None and ends and block.content_length:
@@ -501,7 +501,7 @@ class Receiver:
         if ends:
             self.events.append(StreamEnded(stream.id))
 
-    def _request_trailers(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
+    def _request_trailers(self, stream: H2Stream, block: HeaderBlock, ends: bool) -> None:
         step = self._grammar[stream.receive_phase].get(ON_HEADERS_END if ends else ON_HEADERS)
         if step is None:
             self.break_stream(stream, _misplaced(stream), "unexpected HEADERS frame in this stream state")
@@ -516,7 +516,7 @@ class Receiver:
         stream.receive_phase = step
         self._ended(stream)
 
-    def _response(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
+    def _response(self, stream: H2Stream, block: HeaderBlock, ends: bool) -> None:
         # RFC 9113 §8.1: any number of 1xx blocks, the response headers, then trailers with END_STREAM.
         first = stream.receive_phase is START
         step = self._grammar[stream.receive_phase].get(ON_HEADERS_END if ends else ON_HEADERS)
@@ -552,7 +552,7 @@ class Receiver:
                 self._state.counters.refused += 1
         self._half_closed(stream)
 
-    def _check_response(self, stream: Stream, block: HeaderBlock, *, first: bool, ends: bool) -> bool:
+    def _check_response(self, stream: H2Stream, block: HeaderBlock, *, first: bool, ends: bool) -> bool:
         """Return whether ``block`` is valid as response headers or trailers. Skip a 1xx block, and reset on a fault."""
         fault = block.fault or _response_fault(block, first=first, ends=ends)
         if fault is not None:
@@ -566,7 +566,7 @@ class Receiver:
         block.valid_as = first, ends
         return True
 
-    def _is_too_large(self, stream: Stream, block: HeaderBlock) -> bool:
+    def _is_too_large(self, stream: H2Stream, block: HeaderBlock) -> bool:
         """Reset a stream whose header list exceeds our limit. Request headers are checked by the server instead."""
         limit = self._state.settings.max_header_list
         if block.size <= limit:
@@ -588,7 +588,7 @@ class Receiver:
 
     def break_stream(
         self,
-        stream: Stream,
+        stream: H2Stream,
         error_code: int,
         reason: str,
         *,
@@ -607,7 +607,7 @@ class Receiver:
         self._state.abandon(stream)
 
 
-def _misplaced(stream: Stream) -> ErrorCodes:
+def _misplaced(stream: H2Stream) -> ErrorCodes:
     """Return the error for a frame out of order: after the end of the peer's direction (§5.1), or before it (§8.1)."""
     return ErrorCodes.STREAM_CLOSED if stream.receive_phase is DONE else ErrorCodes.PROTOCOL_ERROR
 

@@ -37,7 +37,7 @@ from orbit_net._rpc.http2.hpack import HeaderEncoder
 from orbit_net._rpc.http2.limits import FloodGuard, FloodLimits
 from orbit_net._rpc.http2.outbox import Outbox
 from orbit_net._rpc.http2.settings import PeerSettings
-from orbit_net._rpc.http2.stream import DONE, REQUEST, RESPONSE, Stream
+from orbit_net._rpc.http2.stream import DONE, REQUEST, RESPONSE, H2Stream
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:
@@ -154,7 +154,7 @@ class ConnectionState:
         self._moves = CLIENT if client else SERVER
         self.send_grammar, self.receive_grammar = (REQUEST, RESPONSE) if client else (RESPONSE, REQUEST)
         self.peer = PeerSettings(peer_is_client=not client)
-        self.streams: dict[int, Stream] = {}
+        self.streams: dict[int, H2Stream] = {}
         self.open_streams = 0
         self.exempt_streams = 0
         self.stream_limit = settings.max_concurrent_streams
@@ -245,17 +245,17 @@ class ConnectionState:
 
     # --- streams ---
 
-    def add_stream(self, stream_id: int) -> Stream:
+    def add_stream(self, stream_id: int) -> H2Stream:
         """Create and register a stream."""
         if self.phase is not _OPEN:  # in OPEN the transition changes nothing, so the hot path skips it
             self.advance(Move.STREAM_OPENED)
-        stream = Stream(stream_id, self.peer.initial_window, self.stream_window, self.settings.max_message)
+        stream = H2Stream(stream_id, self.peer.initial_window, self.stream_window, self.settings.max_message)
         self.streams[stream_id] = stream
         self.open_streams += 1
         self.counters.opened += 1
         return stream
 
-    def end_sending(self, stream: Stream) -> None:
+    def end_sending(self, stream: H2Stream) -> None:
         """Account for a stream whose last byte of ours has been taken for sending."""
         self.guard.call_completed()
         if stream.receive_phase is not DONE:
@@ -268,7 +268,7 @@ class ConnectionState:
             stream.deaf = True
         self.close(stream)
 
-    def abandon(self, stream: Stream) -> None:
+    def abandon(self, stream: H2Stream) -> None:
         """End both directions at once, without a frame; that is a failure unless the response was complete."""
         if stream.closed:
             return
@@ -278,7 +278,7 @@ class ConnectionState:
         stream.deaf = True
         self.close(stream)
 
-    def close(self, stream: Stream) -> None:
+    def close(self, stream: H2Stream) -> None:
         """Account for a stream that has just closed.
 
         It stays until the application has released it too: what a handler has not read is in the windows, and a client

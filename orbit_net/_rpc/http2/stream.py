@@ -68,7 +68,7 @@ END: Final[Tail] = (None, ())
 """End with an END_STREAM flag and no trailers."""
 
 
-class Stream:
+class H2Stream:
     """One stream of an HTTP/2 connection.
 
     Attributes:

@@ -13,7 +13,13 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, get_args
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument, whole
-from orbit_net._rpc.http2 import FloodLimits, LifeSettings, PatienceSettings, ServerKeepaliveSettings, WireSettings
+from orbit_net._rpc.http2 import (
+    ConnectionAgeSettings,
+    FloodLimits,
+    PeerTimeoutSettings,
+    ServerKeepaliveSettings,
+    WireSettings,
+)
 from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
 from orbit_net._rpc.http2.keepalive import LEAST_TIME, LEAST_TIME_OF_PINGS
 from orbit_net._rpc.server.admission import ConnectionLimits
@@ -30,8 +36,8 @@ _GROUPS: Final[Mapping[str, type]] = {
     "flood": FloodLimits,
     "connections": ConnectionLimits,
     "keepalive": ServerKeepaliveSettings,
-    "life": LifeSettings,
-    "patience": PatienceSettings,
+    "life": ConnectionAgeSettings,
+    "patience": PeerTimeoutSettings,
 }
 
 
@@ -98,8 +104,8 @@ class ServerSettings:
     backlog: int = 1_024
     response_headers: ResponseHeaders = "first-request"
     keepalive: ServerKeepaliveSettings = field(default_factory=ServerKeepaliveSettings)
-    life: LifeSettings = field(default_factory=LifeSettings)
-    patience: PatienceSettings = field(default_factory=PatienceSettings)
+    life: ConnectionAgeSettings = field(default_factory=ConnectionAgeSettings)
+    patience: PeerTimeoutSettings = field(default_factory=PeerTimeoutSettings)
     adaptive_window: bool = False
     hide_methods: bool = False
 

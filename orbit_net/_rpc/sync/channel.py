@@ -112,7 +112,7 @@ class Channel(BlockingResource[AsyncChannel]):
 
         Raises :class:`~orbit_net.errors.ConfigurationError` after :meth:`close`.
         """
-        return self._bound.at_home()
+        return self._bound.on_loop()
 
     def _here(self) -> AsyncChannel:
         """Return the async channel of the running loop."""

@@ -53,7 +53,7 @@ class LoopBound(Generic[Kind]):
         """The async object of this process's main loop, for inspection. It may not be open."""
         return self._object
 
-    def at_home(self) -> tuple[LoopThread, Kind]:
+    def on_loop(self) -> tuple[LoopThread, Kind]:
         """Return a loop that the caller can wait for, and its open object. Raises :class:`ConfigurationError`."""
         thread = numbered(MAIN) if self._is_server else loop_thread()
         if not self._is_server and ((here := current_loop()) is not None or is_starting()):
@@ -66,7 +66,7 @@ class LoopBound(Generic[Kind]):
         return thread, self.on(thread)
 
     def on(self, thread: LoopThread | None) -> Kind:
-        """Return the object that :meth:`at_home` has opened on a loop."""
+        """Return the object that :meth:`on_loop` has opened on a loop."""
         opened = None if self._closed or thread is None else self._opened.get(thread)
         if opened is None:
             raise ConfigurationError(f"{self._name} is closed; create a new one")
@@ -133,7 +133,7 @@ class BlockingResource(Generic[Kind]):
         self._bound.close()
 
     def __enter__(self) -> Self:
-        self._bound.at_home()
+        self._bound.on_loop()
         return self
 
     def __exit__(

@@ -10,18 +10,18 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._rpc.client.stub import CallFacts
+    from orbit_net._rpc.client.stub import CallInfo
 
 
 Parameters = ParamSpec("Parameters")
 Reply = TypeVar("Reply")
 
-_records: ContextVar[list[CallFacts] | None] = ContextVar("orbit_net_sync_records", default=None)
+_records: ContextVar[list[CallInfo] | None] = ContextVar("orbit_net_sync_records", default=None)
 
 
 def with_call(
     method: Callable[Parameters, Reply], /, *args: Parameters.args, **kwargs: Parameters.kwargs
-) -> tuple[Reply, CallFacts]:
+) -> tuple[Reply, CallInfo]:
     """Call ``method(*args, **kwargs)``, and return its response with the call's metadata, status and peer.
 
     Raises :class:`ConfigurationError` unless ``method`` is a stub method with a unary response. If the call fails, the
@@ -32,7 +32,7 @@ def with_call(
         reply, call = with_call(greeter.say, Hello(name="Ada"), timeout=1.0)
         print(call.trailing_metadata["cost"])
     """
-    records: list[CallFacts] = []
+    records: list[CallInfo] = []
     token = _records.set(records)
     try:
         reply = method(*args, **kwargs)
@@ -43,7 +43,7 @@ def with_call(
     return reply, records[-1]
 
 
-def record(call: CallFacts) -> None:
+def record(call: CallInfo) -> None:
     """Record a completed call, if it runs inside :func:`with_call`."""
     records = _records.get()
     if records is not None:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.client.stub import CallFacts
+from orbit_net._rpc.client.stub import CallInfo
 from orbit_net._rpc.sync.on_drop import OnDrop
 from orbit_net.errors import ConfigurationError
 
@@ -28,7 +28,7 @@ _BURST: Final = 64
 
 
 @set_module("orbit_net.sync")
-class ResponseStream(CallFacts, Generic[Reply]):
+class ResponseStream(CallInfo, Generic[Reply]):
     """A blocking iterator over the responses of a call that has already started.
 
     The call is cancelled by :meth:`close`, by exiting the ``with`` block, by garbage collection, and by a

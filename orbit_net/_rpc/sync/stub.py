@@ -11,7 +11,7 @@ from grpclib.const import Cardinality
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
-from orbit_net._rpc.client.stub import UNARY_UNARY, CallFacts, check_requests, reply_to
+from orbit_net._rpc.client.stub import UNARY_UNARY, CallInfo, check_requests, reply_to
 from orbit_net._rpc.client.stub import Stub as AsyncStub
 from orbit_net._rpc.sync.channel import Channel
 from orbit_net._rpc.sync.client_stream import ClientStream
@@ -57,7 +57,7 @@ class Stub:
         Omitted options keep their values, and None resets one. Raises :class:`TypeError` for an unknown option.
         """
         stub = copy(self)
-        stub._calls = self._calls.having(**options)  # noqa: SLF001 - it is one of these
+        stub._calls = self._calls.with_options(**options)  # noqa: SLF001 - it is one of these
         return stub
 
     def having(self, **options: Unpack[CallOptions]) -> Self:
@@ -229,5 +229,5 @@ class _ChannelProxy:
 
 
 def _reply(call: AsyncStream[Any, Reply], reply: Reply) -> Reply:
-    record(CallFacts(call))
+    record(CallInfo(call))
     return reply

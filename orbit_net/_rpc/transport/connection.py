@@ -24,11 +24,11 @@ from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
-from orbit_net._rpc.http2 import Connection as Wire
 from orbit_net._rpc.http2 import (
     ConnectionFailed,
     FloodLimits,
     GoAwayReceived,
+    H2Connection,
     HeadersReceived,
     LateTrailers,
     MessagesReceived,
@@ -41,7 +41,7 @@ from orbit_net._rpc.http2 import (
     WireSettings,
 )
 from orbit_net._rpc.http2.keepalive import TOO_MANY_PINGS, PingStrikes, ServerKeepaliveSettings
-from orbit_net._rpc.http2.peer_timeouts import PatienceSettings
+from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.redaction import quiet_hpack
@@ -176,7 +176,7 @@ _STALL: Final = 20.0
 """Seconds that a peer may keep sending control frames without reading our acknowledgements."""
 _WRITE_ERROR_GRACE: Final = 0.5
 """Seconds for the reader to find the cause of a write error: a TLS alert precedes the reset."""
-_NO_TIMEOUTS: Final = UpkeepSettings(patience=PatienceSettings(inf, inf, inf, inf))
+_NO_TIMEOUTS: Final = UpkeepSettings(patience=PeerTimeoutSettings(inf, inf, inf, inf))
 
 
 @set_module("orbit_net.net")
@@ -213,7 +213,7 @@ class Connection:
     ) -> None:
         keepalive = None if upkeep is None else upkeep.keepalive
         strikes = PingStrikes(keepalive) if isinstance(keepalive, ServerKeepaliveSettings) else None
-        self.wire = Wire(client=client, settings=settings, limits=limits, strikes=strikes)
+        self.wire = H2Connection(client=client, settings=settings, limits=limits, strikes=strikes)
         self._state = self.wire.state
         self.client = client
         self.counters = self.wire.counters

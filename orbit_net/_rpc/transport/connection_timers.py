@@ -11,9 +11,9 @@ import anyio.lowlevel
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.bdp import BandwidthEstimator
-from orbit_net._rpc.http2.connection_age import ConnectionAge, LifeSettings
+from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepaliveSettings
-from orbit_net._rpc.http2.peer_timeouts import PatienceSettings, PeerTimeouts
+from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts, PeerTimeoutSettings
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.backend import Wakeup
@@ -47,8 +47,8 @@ class UpkeepSettings:
     """
 
     keepalive: KeepaliveSettings | ServerKeepaliveSettings = field(default_factory=KeepaliveSettings)
-    life: LifeSettings = field(default_factory=LifeSettings)
-    patience: PatienceSettings = field(default_factory=PatienceSettings)
+    life: ConnectionAgeSettings = field(default_factory=ConnectionAgeSettings)
+    patience: PeerTimeoutSettings = field(default_factory=PeerTimeoutSettings)
     adaptive_window: bool = False
 
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from grpclib.const import Status
 
-    from orbit_net._rpc.http2 import Connection as Wire
+    from orbit_net._rpc.http2 import H2Connection
     from orbit_net._rpc.http2.header_block import Field, HeaderBlock
     from orbit_net._rpc.http2.hpack import HeaderTemplate
     from orbit_net._rpc.transport.connection import Connection
@@ -372,7 +372,7 @@ class LateAnswers:
 
     __slots__ = ("_awaited", "_by_id")
 
-    def __init__(self, wire: Wire) -> None:
+    def __init__(self, wire: H2Connection) -> None:
         self._by_id: dict[int, Callable[[HeaderBlock], None]] = {}
         self._awaited = wire.state.awaited
 

@@ -19,7 +19,7 @@ from orbit_net._base.public import set_module
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._base.aio.backend import Backend, Wakeup
+    from orbit_net._base.aio.backend import EventLoop, Wakeup
 
 
 class Expiring(Protocol):
@@ -60,7 +60,7 @@ class Timers:
         """Creates a cancel scope."""
         self.new_wakeup: Callable[[], Wakeup] = anyio.Event
         """Creates a single-waiter event. While :meth:`run` runs, these three are the backend's faster native ones."""
-        self._backend: Backend | None = None
+        self._backend: EventLoop | None = None
         self._heap: list[Timer] = []
         self._live = 0
         self._order = count()

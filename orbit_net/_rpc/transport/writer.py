@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from orbit_net._base.aio.backend import Wakeup
-    from orbit_net._rpc.http2 import Connection as Wire
+    from orbit_net._rpc.http2 import H2Connection
     from orbit_net._rpc.transport.stream import Stream
 
 
@@ -71,7 +71,7 @@ class Writer:
         "writes",
     )
 
-    def __init__(self, wire: Wire, transport: ByteStream, streams: Mapping[int, Stream]) -> None:
+    def __init__(self, wire: H2Connection, transport: ByteStream, streams: Mapping[int, Stream]) -> None:
         self.send_waiters: list[tuple[int, int, anyio.Event]] = []
         self.new_event: Callable[[], Wakeup] = anyio.Event
         """Creates the event that a receiver waits on. Once the writer runs, it is the backend's native one."""

@@ -8,7 +8,7 @@ import typer
 
 from orbit_net._cluster.state.ids import actor_of
 from orbit_net._tools.cli.encoding import argument_text
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, key_of
 
@@ -30,18 +30,18 @@ KeyTypeOption = Annotated[
 
 
 def reference_in(name: str, key_type: KeyType) -> AddressableReference:
-    """Return the actor that an argument names. Raises :class:`Failure`."""
+    """Return the actor that an argument names. Raises :class:`CommandError`."""
     name = argument_text(name)
     if key_type is KeyType.ID:
         if (reference := actor_of(name)) is None:
-            raise Failure(f"{name!r} is not the ID of an actor, such as 'Wallet/ann%20lee' or 'Wallet/#5'", 2)
+            raise CommandError(f"{name!r} is not the ID of an actor, such as 'Wallet/ann%20lee' or 'Wallet/#5'", 2)
         return reference
     kind, slash, key = name.partition("/")
     try:
         if key_type is KeyType.STRING:
             return AddressableReference(kind, key_of(key if slash else None))
         if not re.fullmatch(r"-?[0-9]{1,40}", key):
-            raise Failure(f"--key-type {key_type} needs an integer key, as in {kind}/5; it is {key!r}", 2)
+            raise CommandError(f"--key-type {key_type} needs an integer key, as in {kind}/5; it is {key!r}", 2)
         return AddressableReference(kind, (Int64Key if key_type is KeyType.INT else Int32Key)(int(key)))
     except ConfigurationError as error:
-        raise Failure(str(error), 2) from None
+        raise CommandError(str(error), 2) from None

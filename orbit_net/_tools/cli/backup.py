@@ -13,7 +13,7 @@ from orbit_net._cluster.node.backup.file import BackupWriter
 from orbit_net._tools.cli.backup_files import Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.homes import ask_homes, survey
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.proto.orbit.node import BackupRequest, StatePart
@@ -52,7 +52,7 @@ def run(
         writing.flush()
         backup = read_file(Path(writing.name))
         if has_raft and backup.raft is None:
-            raise Failure("Raft had no leader during the backup: check 'orbit-net status', and repeat the command")
+            raise CommandError("Raft had no leader during the backup: check 'orbit-net status', and repeat the command")
     known = summary(backup) | {"size": writer.size}
     print(json_format.dumps({"file": str(file), **known}) if json else f"Backup saved at {file}: {as_line(known)}")
 
@@ -63,9 +63,13 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
     running = await survey(first, connection)
     sharded = next((homes for homes in (first, *running.values()) if homes.sharded), None)
     if sharded is not None and (missing := {home.node for home in sharded.view.homes.values()} - running.keys()):
-        raise Failure(f"a backup needs every node that stores transactional state; no answer from {names(missing)}")
+        raise CommandError(
+            f"a backup needs every node that stores transactional state; no answer from {names(missing)}"
+        )
     if first.view.node not in running:
-        raise Failure(f"the backup failed: {first.view.node.key} does not answer at {first.addresses[first.view.node]}")
+        raise CommandError(
+            f"the backup failed: {first.view.node.key} does not answer at {first.addresses[first.view.node]}"
+        )
     async with AsyncExitStack() as stack:
         streams = []
         for node in running:
@@ -78,7 +82,7 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
                 await stream.send_message(BackupRequest(actors=stream is streams[0]), end=step == _STEPS)
             for stream in streams if step < _STEPS else ():
                 if await _receive(stream) is None:
-                    raise Failure("a node ended the backup early")
+                    raise CommandError("a node ended the backup early")
         snapshots = 0
         with Progress("saving") as progress:
             for stream in streams:
@@ -94,4 +98,4 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
 async def _receive(stream: "ClientStream[BackupRequest, StatePart]") -> StatePart | None:
     with anyio.move_on_after(_SILENCE):
         return await stream.recv_message()
-    raise Failure(f"the backup timed out: a node sent nothing for {_SILENCE:g} s")
+    raise CommandError(f"the backup timed out: a node sent nothing for {_SILENCE:g} s")

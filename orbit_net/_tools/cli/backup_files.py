@@ -15,7 +15,7 @@ from orbit_net._cluster.node.backup.file import Backup, read_any_backup
 from orbit_net._cluster.node.sources import FILE_VARIABLE
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.files import full_sync
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 
 ConfigFile = Annotated[
     Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of the node, in TOML.")
@@ -62,18 +62,18 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
     except ConnectionError:
         raise
     except OSError as error:
-        raise Failure(f"{file} cannot be written: {error.strerror or error}") from error
+        raise CommandError(f"{file} cannot be written: {error.strerror or error}") from error
     finally:
         part.unlink(missing_ok=True)
 
 
 def read_file(file: Path) -> Backup:
-    """Verify and read a backup. Raises :class:`Failure` and :class:`DecodeError`."""
+    """Verify and read a backup. Raises :class:`CommandError` and :class:`DecodeError`."""
     try:
         with Progress("verifying") as progress:
             return read_any_backup(file, progress.update)
     except OSError as error:
-        raise Failure(f"{file} cannot be read: {error.strerror or error}") from error
+        raise CommandError(f"{file} cannot be read: {error.strerror or error}") from error
 
 
 def summary(backup: Backup) -> dict[str, int]:

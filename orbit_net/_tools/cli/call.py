@@ -13,7 +13,7 @@ from google.rpc.status_pb2 import Status as RpcStatus  # type: ignore[import-unt
 
 from orbit_net._rpc.http2.metadata import encode_binary
 from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
-from orbit_net._tools.cli.failure import RPC_STATUS, Failure, print_lines, status_lines
+from orbit_net._tools.cli.failure import RPC_STATUS, CommandError, print_lines, status_lines
 from orbit_net._tools.cli.option import option
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net._tools.cli.requests import requests_in
@@ -146,7 +146,7 @@ async def _only(requests: AsyncGenerator[Any, None], method: str) -> bytes:
     """Return the one request of a method that does not take a stream, an empty message if there is none."""
     found = [request async for request in _encoded(requests)]
     if len(found) > 1:
-        raise Failure(f"{method} takes one request, but {len(found)} were given")
+        raise CommandError(f"{method} takes one request, but {len(found)} were given")
     return found[0] if found else b""
 
 

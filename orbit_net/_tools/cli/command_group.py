@@ -12,7 +12,7 @@ from typer.main import get_command, get_group
 
 import orbit_net
 from orbit_net._tools.cli.application import COMMANDS
-from orbit_net._tools.cli.failure import Failure, report
+from orbit_net._tools.cli.failure import CommandError, report
 from orbit_net._tools.cli.parameters import flat, help_text
 from orbit_net._tools.cli.plain import options_of
 
@@ -63,7 +63,7 @@ class _CommandGroup(TyperGroup):
         name, command, rest = super().resolve_command(ctx, args)
         if name in COMMANDS:
             if COMMANDS[name].is_plain and not ctx.resilient_parsing:  # resilient_parsing: shell completion
-                raise Failure(f"no option may precede the command {name}", COMMANDS[name].usage_status)
+                raise CommandError(f"no option may precede the command {name}", COMMANDS[name].usage_status)
             command = _outline(name) if COMMANDS[name].is_plain else _loaded(name)
         return name, command, rest
 

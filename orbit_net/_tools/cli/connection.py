@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.metadata import Deadline
 
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
 from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig
 from orbit_net.codec import Codec
@@ -51,12 +51,14 @@ class ConnectionOptions:
         for name in ("connect_timeout", "max_time"):
             seconds = getattr(self, name)
             if seconds is not None and not 0 < seconds < inf:
-                raise Failure(f"--{name.replace('_', '-')} is {seconds:g}; it must be a positive number of seconds", 2)
+                raise CommandError(
+                    f"--{name.replace('_', '-')} is {seconds:g}; it must be a positive number of seconds", 2
+                )
 
     def for_calls(self, headers: Iterable[str] | None = None) -> CallOptions:
         """Return the call options for ``Stub(channel, **options)``: the metadata, and a deadline ``max_time`` from now.
 
-        ``headers`` are added to the common ones. Raises :class:`Failure` for an invalid header.
+        ``headers`` are added to the common ones. Raises :class:`CommandError` for an invalid header.
         """
         options: CallOptions = {"metadata": [self._pair(header) for header in (*(self.header or ()), *(headers or ()))]}
         if self.max_time is not None:
@@ -67,7 +69,7 @@ class ConnectionOptions:
         name, colon, value = header.partition(":")
         name, value = name.strip().lower(), value.strip()
         if not colon:
-            raise Failure(f"the header {header!r} has no colon: -H 'name: value'", 2)
+            raise CommandError(f"the header {header!r} has no colon: -H 'name: value'", 2)
         if self.expand_headers:
             value = _VARIABLE.sub(_variable, value)
         if not name.endswith("-bin"):
@@ -75,7 +77,7 @@ class ConnectionOptions:
         try:
             return name, b64decode(value + "=" * (-len(value) % 4), validate=True)
         except ValueError:
-            raise Failure(f"the header {name!r} is binary, and {value!r} is not base64", 2) from None
+            raise CommandError(f"the header {name!r} is binary, and {value!r} is not base64", 2) from None
 
 
 def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channel:
@@ -94,7 +96,10 @@ def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channe
 
 
 async def connect(channel: Channel, *, status: int = 1) -> None:
-    """Wait until the channel is connected. If that fails, raise :class:`Failure` with the exit status ``status``."""
+    """Wait until the channel is connected.
+
+    If that fails, raise :class:`CommandError` with the exit status ``status``.
+    """
     channel.connect()
     state = channel.state
     while state in (Connectivity.IDLE, Connectivity.CONNECTING):
@@ -102,7 +107,7 @@ async def connect(channel: Channel, *, status: int = 1) -> None:
     if state is not Connectivity.READY:
         errors = [subchannel.last_error for subchannel in channel.transport.subchannels]
         reason = next((str(error) for error in errors if error), f"no connection to {channel.target}")
-        raise Failure(reason, status)
+        raise CommandError(reason, status)
 
 
 def _credentials(target: str, options: ConnectionOptions) -> "TlsConfig | Credentials | None":
@@ -135,7 +140,7 @@ def _variable(found: re.Match[str]) -> str:
     try:
         return os.environ[found[1]]
     except KeyError:
-        raise Failure(f"a header needs the environment variable {found[1]}, which is not set", 2) from None
+        raise CommandError(f"a header needs the environment variable {found[1]}, which is not set", 2) from None
 
 
 class WireCodec:

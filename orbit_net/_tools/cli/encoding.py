@@ -8,7 +8,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.escape import printable
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,11 +43,11 @@ def is_unicode_output() -> bool:
 
 
 def argument_text(argument: str) -> str:
-    """Return an argument with the bytes that the locale could not decode read as UTF-8, or raise :class:`Failure`."""
+    """Return an argument whose undecodable bytes are read as UTF-8, or raise :class:`CommandError`."""
     try:
         return argument.encode("utf-8", "surrogateescape").decode()
     except UnicodeError as error:
-        raise Failure("an argument is neither in the locale's encoding nor in UTF-8", 2) from error
+        raise CommandError("an argument is neither in the locale's encoding nor in UTF-8", 2) from error
 
 
 def readable(dump: Callable[[bool], str]) -> str:

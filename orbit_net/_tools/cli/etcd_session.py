@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from orbit_net._tools.cli.connection import connect, open_channel
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net.proto.etcdserverpb import MemberListRequest, StatusRequest
 from orbit_net.proto.etcdserverpb.services import ClusterStub, MaintenanceStub
 
@@ -28,18 +28,18 @@ ClusterTarget = Annotated[
 
 @asynccontextmanager
 async def any_member(targets: str, connection: ConnectionOptions, **more: Any) -> AsyncIterator[Channel]:
-    """Yield a channel to the first reachable one of ``targets``. Raises :class:`Failure` if there is none."""
+    """Yield a channel to the first reachable one of ``targets``. Raises :class:`CommandError` if there is none."""
     reasons = []
     for target in filter(None, targets.split(",")):
         async with open_channel(target, connection, **more) as channel:
             try:
                 await connect(channel)
-            except Failure as error:
+            except CommandError as error:
                 reasons.append(str(error))
                 continue
             yield channel
             return
-    raise Failure("; ".join(reasons) or "TARGET names no member")
+    raise CommandError("; ".join(reasons) or "TARGET names no member")
 
 
 async def members_of(channel: Channel, connection: ConnectionOptions) -> list[Member]:
@@ -52,7 +52,7 @@ async def leader(channel: Channel, connection: ConnectionOptions) -> AsyncIterat
     """Yield a channel to the cluster's leader, and the leader's member ID."""
     status = await MaintenanceStub(channel, **connection.for_calls()).status(StatusRequest())
     if not status.leader:
-        raise Failure("the cluster has no leader now")
+        raise CommandError("the cluster has no leader now")
     if status.header is not None and status.header.member_id == status.leader:
         yield channel, status.leader
         return
@@ -65,9 +65,9 @@ async def leader(channel: Channel, connection: ConnectionOptions) -> AsyncIterat
 
 
 def find_member(members: list[Member], name: str) -> Member:
-    """Return the member with this name or hexadecimal ID. Raises :class:`Failure` if there is none."""
+    """Return the member with this name or hexadecimal ID. Raises :class:`CommandError` if there is none."""
     for member in members:
         if name in (member.name, f"{member.id:x}"):
             return member
     known = ", ".join(f"{one.name} ({one.id:x})" for one in members)
-    raise Failure(f"there is no member {name!r}; the members are {known}")
+    raise CommandError(f"there is no member {name!r}; the members are {known}")

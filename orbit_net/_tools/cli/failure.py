@@ -16,7 +16,7 @@ RPC_STATUS: Final = 64
 """A failed call exits with this plus its gRPC status code, as in grpcurl."""
 
 
-class Failure(Exception):
+class CommandError(Exception):
     """An error that ends an ``orbit-net`` command: ``reason`` goes to standard error, ``status`` is the exit status."""
 
     def __init__(self, reason: str, status: int = 1) -> None:
@@ -31,7 +31,7 @@ def report(error: Exception) -> int:
     if isinstance(error, RpcError):
         print_lines(status_lines(error, map(repr, error.rich_details)))
         return RPC_STATUS + error.status.value
-    if isinstance(error, Failure):
+    if isinstance(error, CommandError):
         print_lines([f"orbit-net: {_indented(str(error))}"])
         return error.status
     if isinstance(error, OrbitError):

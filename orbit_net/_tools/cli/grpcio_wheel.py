@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.application import COMMANDS
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net.grpcio._grpcio_metadata import __version__ as _default_version
 from orbit_net.grpcio._install import STAND_IN_MARK
 
@@ -94,7 +94,7 @@ def run(options: argparse.Namespace) -> int:
         options.out.mkdir(parents=True, exist_ok=True)
         path.write_bytes(_wheel(version))
     except OSError as error:
-        raise Failure(f"cannot write {path}: {error.strerror}") from error
+        raise CommandError(f"cannot write {path}: {error.strerror}") from error
     print(printable(str(path)))
     return 0
 

@@ -9,7 +9,7 @@ import anyio
 
 from orbit_net._tools.cli.application import COMMANDS
 from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import add_options, options_in
 from orbit_net.client import Stub
 from orbit_net.errors import RpcError
@@ -80,7 +80,7 @@ def run(options: Namespace) -> int:
 async def _check(target: str, connection: ConnectionOptions, service: str, json: bool) -> int:
     async with open_channel(target, connection, codec=WireCodec()) as channel:
         await connect(channel, status=_NOT_CONNECTED)
-        stub = _HealthStub(channel, **connection.for_calls()).having(timeout=connection.connect_timeout)
+        stub = _HealthStub(channel, **connection.for_calls()).with_options(timeout=connection.connect_timeout)
         try:
             reply = await stub.check(service)
         except RpcError as error:
@@ -102,12 +102,12 @@ async def _watch(target: str, connection: ConnectionOptions, service: str, json:
     return exit_status
 
 
-def _unanswered(error: RpcError, service: str) -> Failure:
+def _unanswered(error: RpcError, service: str) -> CommandError:
     if error.status is Status.UNIMPLEMENTED:
-        return Failure(f"the server has no service {_SERVICE}", _NOT_ANSWERED)
+        return CommandError(f"the server has no service {_SERVICE}", _NOT_ANSWERED)
     if error.status is Status.NOT_FOUND:
-        return Failure(f"the server has no health status for the service {service!r}", _NOT_ANSWERED)
-    return Failure(f"the health check failed: {error}", _NOT_ANSWERED)
+        return CommandError(f"the server has no health status for the service {service!r}", _NOT_ANSWERED)
+    return CommandError(f"the health check failed: {error}", _NOT_ANSWERED)
 
 
 def _print(reply: bytes, service: str, json: bool) -> int:
@@ -125,7 +125,7 @@ def _request(service: str) -> bytes:
     """Return a HealthCheckRequest, whose field 1 is the name."""
     name = service.encode()
     if len(name) >= 1 << 14:
-        raise Failure(f"the service name is too long ({len(name)} bytes)", 1)
+        raise CommandError(f"the service name is too long ({len(name)} bytes)", 1)
     length = bytes([len(name)]) if len(name) < 128 else bytes([len(name) & 127 | 128, len(name) >> 7])
     return b"\x0a" + length + name if name else b""
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from orbit_net._cluster.homes.core import names, shards_of
 from orbit_net._cluster.homes.encoding import encode_states, view_from_proto
 from orbit_net._tools.cli.etcd_session import any_member
-from orbit_net._tools.cli.failure import Failure, print_lines
+from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net.errors import RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import AcceptLossRequest, GetHomesRequest, HandOverRequest
@@ -74,29 +74,34 @@ async def homes_of(channel: Channel, connection: ConnectionOptions) -> Homes | N
 
 
 async def ask_homes(target: str, connection: ConnectionOptions) -> Homes:
-    """Return the homes of the first target that can be reached. Raises :class:`Failure`."""
+    """Return the homes of the first target that can be reached. Raises :class:`CommandError`."""
     async with any_member(target, connection) as channel:
         homes = await homes_of(channel, connection)
     if homes is None:
-        raise Failure(f"{target} does not record the locations of transactional state: upgrade it first")
+        raise CommandError(f"{target} does not record the locations of transactional state: upgrade it first")
     return homes
 
 
 async def survey(first: Homes, connection: ConnectionOptions, *, strict: bool = True) -> dict[NodeId, Homes]:
-    """Return the homes of each node that answers. If ``strict``, raise :class:`Failure` for one that records none."""
+    """Return the homes of each node that answers.
+
+    If ``strict``, raise :class:`CommandError` for one that records none.
+    """
     found: dict[NodeId, Homes] = {}
     for node, address in sorted(first.addresses.items()):
         try:
             async with any_member(address, connection) as channel:
                 homes = await homes_of(channel, connection)
-        except Failure:
+        except CommandError:
             continue
         except RpcError as error:
             if error.retryable:
                 continue
             raise
         if homes is None and strict:
-            raise Failure(f"{node.key} does not record the locations of transactional state: upgrade all nodes first")
+            raise CommandError(
+                f"{node.key} does not record the locations of transactional state: upgrade all nodes first"
+            )
         if homes is not None and homes.view.node == node:
             found[node] = homes
     return found
@@ -111,19 +116,22 @@ async def find_shards(first: Homes, connection: ConnectionOptions) -> Homes | No
 
 
 async def vacate(first: Homes, node: NodeId, removal: Removal, connection: ConnectionOptions) -> None:
-    """Move the shards of ``node`` to another node, or give them up. Raises :class:`Failure` and :class:`RpcError`."""
+    """Move the shards of ``node`` to another node, or give them up.
+
+    Raises :class:`CommandError` and :class:`RpcError`.
+    """
     running = await survey(first, connection, strict=bool(first.view.shards_on(node)))
     latest = running.get(node, first)
     shards = latest.view.shards_on(node)
     if node in running and removal.accept_loss and shards:
-        raise Failure(
+        raise CommandError(
             f"{node.key} is running: remove it without --accept-loss, after 'orbit-net members accept-loss' if it has "
             "lost its log"
         )
     if node not in running and not shards:
         return
     if node not in running and not removal.accept_loss:
-        raise Failure(
+        raise CommandError(
             f"{node.key} stores transactional state shard {names(shards)} and does not answer: "
             "start it and repeat the command, or add "
             "--accept-loss if its data is gone for good"
@@ -156,7 +164,7 @@ def _receiver(first: Homes, running: dict[NodeId, Homes], node: NodeId, name: st
     able = [other for other, obstacle in obstacles.items() if not obstacle]
     if not able:
         reasons = "; ".join(sorted(obstacles.values())) or f"there is no other node{f' {name!r}' if name else ''}"
-        raise Failure(f"no node can take over the transactional state of {node.key}: {reasons}")
+        raise CommandError(f"no node can take over the transactional state of {node.key}: {reasons}")
     return min(able, key=lambda other: (len(first.view.shards_on(other)), other))
 
 
@@ -166,7 +174,7 @@ async def accept_loss_on(
     """Make ``target`` the home of the lost shards of ``node``; return how many states it got from ``backup``."""
     shards, lost = homes.view.homes.keys(), homes.view.shards_on(node)
     if backup is not None and not backup.unsharded and backup.shards != shards:
-        raise Failure(f"the backup has the shards [{names(backup.shards)}], but the cluster has [{names(shards)}]")
+        raise CommandError(f"the backup has the shards [{names(backup.shards)}], but the cluster has [{names(shards)}]")
     states = {
         actor: state
         for section in (backup.sections if backup is not None else ())

@@ -14,7 +14,7 @@ from orbit_net._base.validation import shown
 from orbit_net._tools.cli.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
 from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
 from orbit_net._tools.cli.encoding import argument_text, readable
-from orbit_net._tools.cli.failure import Failure, print_lines
+from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net._tools.cli.requests import names_input, open_input
 from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError
@@ -68,12 +68,12 @@ def run(
         given = read_json(text)
         invocation = Invocation(reference, method, text)
     except ConfigurationError as error:
-        raise Failure(str(error), 2) from None
+        raise CommandError(str(error), 2) from None
     except ValueError as error:
-        raise Failure(f"the arguments {shown(text, _SHOWN)} are not valid JSON: {error}", 2) from None
+        raise CommandError(f"the arguments {shown(text, _SHOWN)} are not valid JSON: {error}", 2) from None
     if not isinstance(given, dict | list):
         text = text.strip() if len(text) <= _SHOWN else f"{text[:_SHOWN].strip()}…"
-        raise Failure(f"the arguments are {text}; they must be an object or an array: '[{text}]'", 2)
+        raise CommandError(f"the arguments are {text}; they must be an object or an array: '[{text}]'", 2)
     value = _value(anyio.run(_ask, target, connection, invocation, f"{actor} to return from {method}"))
     print(readable(lambda is_ascii: json_format.dumps(value, ensure_ascii=is_ascii, indent=None if json else 2)))
 
@@ -125,9 +125,9 @@ def _value(answer: Content) -> Any:
             try:
                 return read_json(value)
             except ValueError as error:
-                raise Failure(f"the result is not valid JSON: {error}") from None
+                raise CommandError(f"the result is not valid JSON: {error}") from None
         case InvocationFailure(description):
-            raise Failure(description)
+            raise CommandError(description)
         case Undelivered(description):
-            raise Failure(f"the invocation did not reach the actor: {description}")
-    raise Failure(f"the invocation got an unexpected response of the type {type(answer).__name__}")
+            raise CommandError(f"the invocation did not reach the actor: {description}")
+    raise CommandError(f"the invocation got an unexpected response of the type {type(answer).__name__}")

@@ -1,22 +1,23 @@
 """``orbit-net kv``: read, write and watch keys in the cluster's key space or in etcd, like etcdctl."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import anyio
 import typer
 
 from orbit_net._cluster.directory.etcd.client import end_of
+from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_output import print_json, print_pair, print_pairs
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
+from orbit_net._tools.cli.parameters import Json
 from orbit_net.proto.etcdserverpb import (
     Compare,
     CompareCompareResult,
@@ -38,12 +39,6 @@ from orbit_net.proto.etcdserverpb import (
 )
 from orbit_net.proto.etcdserverpb.services import KvStub, WatchStub
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from orbit_net._tools.cli.connection import ConnectionOptions
-    from orbit_net._tools.cli.parameters import Json
-
 app = typer.Typer(no_args_is_help=True, help="Read, write and watch the keys of a cluster or of etcd.")
 
 Key = Annotated[str, typer.Argument(metavar="KEY", show_default=False)]
@@ -55,7 +50,7 @@ _RESULTS: Final = {
     "<": CompareCompareResult.LESS,
     ">": CompareCompareResult.GREATER,
 }
-_TARGETS: Final = {
+_COMPARED: Final = {
     "value": (CompareCompareTarget.VALUE, "value"),
     "val": (CompareCompareTarget.VALUE, "value"),
     "version": (CompareCompareTarget.VERSION, "version"),
@@ -85,7 +80,7 @@ class SortBy(StrEnum):
     VALUE = "value"
 
 
-_COMPARED = dict(zip(SortBy, RangeRequestSortTarget, strict=True))
+_TARGETS = dict(zip(SortBy, RangeRequestSortTarget, strict=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,7 +93,7 @@ class RangeOptions:
     def bounds(self, key: str) -> tuple[bytes, bytes]:
         """Return the first key and the ``range_end``."""
         if self.prefix and self.from_key:
-            raise Failure("--prefix and --from-key contradict each other", 2)
+            raise CommandError("--prefix and --from-key contradict each other", 2)
         start = key.encode()
         if self.from_key or (self.prefix and not start):
             return start or b"\0", b"\0"
@@ -192,7 +187,7 @@ def put(
     try:
         lease = int(writing.lease or "0", 16)
     except ValueError:
-        raise Failure(f"--lease must be hexadecimal, not {writing.lease!r}", 2) from None
+        raise CommandError(f"--lease must be hexadecimal, not {writing.lease!r}", 2) from None
     request = PutRequest(
         key=name.encode(),
         value=data,
@@ -290,7 +285,7 @@ async def _watch(target: str, wanted: WatchCreateRequest, connection: Connection
             async for response in stream:
                 if response.canceled:
                     compacted = f"the history before revision {response.compact_revision} has been compacted"
-                    raise Failure(response.cancel_reason or compacted)
+                    raise CommandError(response.cancel_reason or compacted)
                 if response.events:
                     print_json(response) if json else _print_events(response)
 
@@ -313,7 +308,7 @@ def _print_deleted(answer: DeleteRangeResponse) -> None:
 
 
 def read_txn(lines: Iterable[str]) -> TxnRequest:
-    """Parse a transaction. Raises :class:`Failure` with the invalid line."""
+    """Parse a transaction. Raises :class:`CommandError` with the invalid line."""
     parts: list[list[str]] = [[], [], []]
     number = 0
     for line in map(str.strip, lines):
@@ -333,7 +328,7 @@ def read_txn(lines: Iterable[str]) -> TxnRequest:
 def _compare(line: str) -> Compare:
     found = _COMPARE.fullmatch(line)
     if found is None or found[1] not in _COMPARED:
-        raise Failure(
+        raise CommandError(
             f"""invalid condition {line!r}: expected value("key") = "text", or version, create, mod, lease""", 2
         )
     target, field = _COMPARED[found[1]]
@@ -343,7 +338,7 @@ def _compare(line: str) -> Compare:
         try:
             wanted = int(text, 16 if field == "lease" else 10)
         except ValueError:
-            raise Failure(f"the condition {line!r} needs a number, not {text!r}", 2) from None
+            raise CommandError(f"the condition {line!r} needs a number, not {text!r}", 2) from None
     return Compare(result=_RESULTS[found[4]], target=target, key=key.encode(), **{field: wanted})
 
 
@@ -355,7 +350,7 @@ def _operation(line: str) -> RequestOp:
     try:
         words = shlex.split(line)
     except ValueError as error:
-        raise Failure(f"invalid operation {line!r}: {error}", 2) from None
+        raise CommandError(f"invalid operation {line!r}: {error}", 2) from None
     prefix = "--prefix" in words
     match [word for word in words if word != "--prefix"]:
         case ["put", key, value] if not prefix:
@@ -366,4 +361,6 @@ def _operation(line: str) -> RequestOp:
         case ["del", key]:
             end = end_of(key.encode()) if prefix else b""
             return RequestOp(request_delete_range=DeleteRangeRequest(key=key.encode(), range_end=end))
-    raise Failure(f"invalid operation {line!r}: expected put KEY VALUE, get KEY [--prefix] or del KEY [--prefix]", 2)
+    raise CommandError(
+        f"invalid operation {line!r}: expected put KEY VALUE, get KEY [--prefix] or del KEY [--prefix]", 2
+    )

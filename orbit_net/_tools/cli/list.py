@@ -6,7 +6,7 @@ import anyio
 
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json, MaybeTarget, Name
 from orbit_net._tools.cli.schema import Schema, SchemaOptions
 from orbit_net._tools.cli.schema_session import schema_session
@@ -40,5 +40,5 @@ async def _names(schema: Schema, service: str | None) -> list[str]:
         return list(await schema.services())
     found = await schema.require(service)
     if found.kind != "a service":
-        raise Failure(f"{service} is {found.kind}, not a service")
+        raise CommandError(f"{service} is {found.kind}, not a service")
     return sorted(f"{service}.{method.name}" for method in found.proto.method)

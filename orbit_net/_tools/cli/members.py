@@ -14,7 +14,7 @@ from orbit_net._tools.cli.backup_files import Bump, ConfigFile, as_line, read_fi
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_output import print_json
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member, find_member, members_of
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net.errors import RpcError
@@ -120,7 +120,7 @@ def remove(
         orbit-net members remove --plaintext localhost:50051 node-4
     """
     if backup is not None and not accept_loss:
-        raise Failure("--backup needs --accept-loss", 2)
+        raise CommandError("--backup needs --accept-loss", 2)
     removal = Removal(to, accept_loss, None if backup is None else read_file(backup))
     answer = anyio.run(_remove, target, member, removal, connection)
     if answer is None:
@@ -149,7 +149,7 @@ async def _remove(
             if all(member.name != name for member in members) and (homes.view.shards_on(node) or not members):
                 return None
         elif homes is not None and not members:
-            raise Failure(f"there is no node {name!r}; the nodes are {names(homes.addresses)}")
+            raise CommandError(f"there is no node {name!r}; the nodes are {names(homes.addresses)}")
         member = find_member(members, name)
         stub = ClusterStub(channel, **connection.for_calls())
         return member.id, await stub.member_remove(MemberRemoveRequest(id=member.id))

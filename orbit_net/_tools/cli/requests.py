@@ -11,7 +11,7 @@ import anyio
 
 from orbit_net._base.aio.backend import loop_caller
 from orbit_net._tools.cli.encoding import argument_text
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
@@ -50,20 +50,20 @@ def names_input(data: str) -> bool:
 
 
 def open_input(data: str) -> InputText:
-    """Return the text of ``@FILE``, or of standard input for ``-`` and ``@``. Raises :class:`Failure`."""
+    """Return the text of ``@FILE``, or of standard input for ``-`` and ``@``. Raises :class:`CommandError`."""
     if data in ("-", "@"):
         return InputText(_STANDARD_INPUT, "standard input")
     try:
         return InputText(os.open(os.path.expanduser(data[1:]), os.O_RDONLY), data[1:])
     except OSError as error:
-        raise Failure(f"cannot read {data[1:]}: {error.strerror}") from error
+        raise CommandError(f"cannot read {data[1:]}: {error.strerror}") from error
 
 
 class InputText:
     """An async iterator over the text of a file descriptor, which yields each chunk as soon as it is available.
 
     A daemon thread reads at most one chunk ahead. It is never joined, because a terminal read may outlast the command.
-    ``name`` identifies the file in errors. Raises :class:`Failure` for read errors and invalid UTF-8.
+    ``name`` identifies the file in errors. Raises :class:`CommandError` for read errors and invalid UTF-8.
     """
 
     def __init__(self, file: int, name: str) -> None:
@@ -90,12 +90,12 @@ class InputText:
         self._wanted.release()
         await self._arrived.wait()
         if isinstance(self._piece, OSError):
-            raise Failure(f"{self._name} cannot be read: {self._piece.strerror}") from self._piece
+            raise CommandError(f"{self._name} cannot be read: {self._piece.strerror}") from self._piece
         self._has_ended = not self._piece
         try:
             return self._decoder.decode(self._piece, self._has_ended)
         except UnicodeDecodeError as error:
-            raise Failure(f"{self._name} is not UTF-8: {error.reason}") from error
+            raise CommandError(f"{self._name} is not UTF-8: {error.reason}") from error
 
     def _read(self, call: Callable[..., Any]) -> None:
         piece: bytes | OSError = b"some"

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema import Schema, SchemaOptions, open_schema
 
 Answer = TypeVar("Answer")
@@ -24,7 +24,7 @@ async def schema_session(
     if options.proto or options.protoset:
         return await ask(open_schema(options, None, {}), name or target)
     if target is None:
-        raise Failure("specify a server, or files with --proto or --protoset", 2)
+        raise CommandError("specify a server, or files with --proto or --protoset", 2)
     async with open_channel(target, connection, codec=WireCodec()) as channel:
         await connect(channel)
         return await ask(open_schema(options, channel, connection.for_calls()), name)

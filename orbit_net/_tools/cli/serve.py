@@ -18,7 +18,7 @@ from orbit_net._cluster.node.keys import KEYS, REQUIRED
 from orbit_net._cluster.node.program import log_to_stderr, serve_lifespan, serve_module, serve_node
 from orbit_net._cluster.node.reloader import run_reloading
 from orbit_net._cluster.node.sources import FILE_VARIABLE
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import WebSettings
 
@@ -65,7 +65,7 @@ def run(
       orbit-net serve bank:Account --config a.toml --loop trio
     """
     if find_spec(loop) is None:
-        raise Failure(f"trio is not installed: {install_command('trio')}", 2)
+        raise CommandError(f"trio is not installed: {install_command('trio')}", 2)
     if reload:
         return _reload(config)
     web_options: dict[str, Any] = {"cors_origins": cors_origin} if cors_origin else {}
@@ -75,9 +75,13 @@ def run(
     found = None if application is None else find_application(application)
     if isinstance(found, OrbitNode):
         if config is not None or listen is not None:
-            raise Failure(f"{application} is an OrbitNode with its own configuration: omit --config and --listen", 2)
+            raise CommandError(
+                f"{application} is an OrbitNode with its own configuration: omit --config and --listen", 2
+            )
         if web:
-            raise Failure(f"{application} is an OrbitNode with its own configuration: set web there, not with --web", 2)
+            raise CommandError(
+                f"{application} is an OrbitNode with its own configuration: set web there, not with --web", 2
+            )
         _serve_node(partial(serve_node, found), found.config, workers, loop, json=json)
     elif config is not None or KEYS[REQUIRED].variable in os.environ:
         given: dict[str, Any] = {} if listen is None else {"node": {"listen": listen}}
@@ -91,7 +95,9 @@ def run(
             node = new_node(settings, found)
             _serve_node(partial(serve_node, node), node.config, workers, loop, json=json)
     elif application is None:
-        raise Failure("there is nothing to serve: give MODULE:OBJECT, or the configuration of a node with --config", 2)
+        raise CommandError(
+            "there is nothing to serve: give MODULE:OBJECT, or the configuration of a node with --config", 2
+        )
     else:
         form = "json" if json else "text"
         log_to_stderr(form=form)
@@ -105,7 +111,7 @@ def _serve_node(
     serve: Callable[[], Awaitable[None]], config: NodeConfig, workers: int, loop: Loop, *, json: bool
 ) -> None:
     if workers > 1:
-        raise Failure("a cluster node is one process: --workers applies only to plain gRPC services", 2)
+        raise CommandError("a cluster node is one process: --workers applies only to plain gRPC services", 2)
     telemetry = config.telemetry
     log_to_stderr(telemetry.log_level, "json" if json else telemetry.log_format)
     anyio.run(serve, backend=loop)

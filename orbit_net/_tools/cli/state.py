@@ -13,7 +13,7 @@ from orbit_net._cluster.state.copying import copy as copy_records
 from orbit_net._cluster.state.identity import ID_FORM, accept_store
 from orbit_net._tools.cli import state_actors
 from orbit_net._tools.cli.backup_files import ConfigFile
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.node import NodeConfig
 
@@ -43,7 +43,7 @@ def copy(
     """
     old, new = NodeConfig.load(source), NodeConfig.load(target)
     if store_kind(old) is StoreKind.SQLITE and sqlite_file(old) is None:
-        raise Failure(f"there is nothing to copy: {old.folder} holds no state store")
+        raise CommandError(f"there is nothing to copy: {old.folder} holds no state store")
     count, names = anyio.run(_copy, old, new)
     if json:
         print(json_format.dumps({"actors": count, "from": names[0], "to": names[1]}))
@@ -75,7 +75,7 @@ def accept(
         orbit-net state accept 5f0c2a9e41d7b386 --config a.toml
     """
     if not ID_FORM.fullmatch(identity):
-        raise Failure(f"invalid identity {identity!r}: it has 16 hexadecimal digits, and is in the node's message")
+        raise CommandError(f"invalid identity {identity!r}: it has 16 hexadecimal digits, and is in the node's message")
     name, new = anyio.run(_accept, NodeConfig.load(config), identity)
     if json:
         print(json_format.dumps({"store": name, "identity": new, "replaces": identity}))

@@ -22,7 +22,7 @@ from orbit_net._tools.cli.actor_name import ActorName, KeyType, KeyTypeOption, r
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text, readable
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
-from orbit_net._tools.cli.failure import Failure, print_lines
+from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net._tools.cli.parameters import Json
 from orbit_net._tools.cli.requests import names_input
 from orbit_net.errors import RpcError
@@ -78,7 +78,7 @@ def list_(
         orbit-net state list --plaintext localhost:50051 Wallet --prefix eu- --limit 100
     """
     if prefix and not actor_type:
-        raise Failure("--prefix needs a TYPE", 2)
+        raise CommandError("--prefix needs a TYPE", 2)
     request = ListActorsRequest(
         type=argument_text(actor_type), prefix=argument_text(prefix), page_token=argument_text(after)
     )
@@ -244,7 +244,7 @@ async def _service(target: str, connection: ConnectionOptions, actor: str = "") 
             yield StateServiceStub(channel, **connection.for_calls())
         except RpcError as error:
             if error.status is Status.UNIMPLEMENTED:
-                raise Failure(f"{channel.target} is not a node, or runs orbit_net 0.2.0 or earlier") from error
+                raise CommandError(f"{channel.target} is not a node, or runs orbit_net 0.2.0 or earlier") from error
             if error.status is Status.NOT_FOUND and actor.partition("/")[2].removeprefix("-").isdecimal():
                 raise RpcError(error.status, f"{error.message}; for an integer key, add --key-type int") from error
             raise
@@ -287,17 +287,19 @@ def document_of(actor: str, response: GetStateResponse) -> dict[str, Any]:
 
 
 def read_new_state(source: str, actor: str) -> NewState:
-    """Return the state in a document, given as text, ``@FILE`` or ``-``. Raises :class:`Failure`."""
+    """Return the state in a document, given as text, ``@FILE`` or ``-``. Raises :class:`CommandError`."""
     name, document = _parse(source)
     if not isinstance(document, dict) or "state" not in document:
-        raise Failure(f"""{name} must be an object with the field "state", as 'state show --json' prints it""", 2)
+        raise CommandError(f"""{name} must be an object with the field "state", as 'state show --json' prints it""", 2)
     if unknown := [field for field in document if field not in _FIELDS]:
-        raise Failure(f'{name} has the unknown field {unknown[0]!r}; the fields of the state belong in "state"', 2)
+        raise CommandError(f'{name} has the unknown field {unknown[0]!r}; the fields of the state belong in "state"', 2)
     if document.get("id", actor) != actor:
-        raise Failure(f'{name} is that of {document["id"]}; to put its state into {actor}, remove its field "id"', 2)
+        raise CommandError(
+            f'{name} is that of {document["id"]}; to put its state into {actor}, remove its field "id"', 2
+        )
     schema = document.get("schema", 0)
     if "schema" in document and (type(schema) is not int or not 0 < schema < 1 << 32):
-        raise Failure(f'the field "schema" of {name} is {schema!r}; it must be a positive integer', 2)
+        raise CommandError(f'the field "schema" of {name} is {schema!r}; it must be a positive integer', 2)
     if document.get("reminders"):
         print_lines(['orbit-net: the field "reminders" is ignored; the actor keeps those that it has'])
     return NewState(json=json.dumps(document["state"], separators=(",", ":")), schema=schema)
@@ -315,12 +317,12 @@ def _parse(source: str) -> tuple[str, Any]:
             data = sys.stdin.buffer.read() if names_input(source) else argument_text(source)
         return name, json.loads(data, object_pairs_hook=_object, parse_float=_float, parse_constant=_float)
     except OSError as error:
-        raise Failure(f"cannot read {name}: {error.strerror}") from error
+        raise CommandError(f"cannot read {name}: {error.strerror}") from error
     except UnicodeError as error:
-        raise Failure(f"{name} is neither UTF-8 nor UTF-16; save it as UTF-8", 2) from error
+        raise CommandError(f"{name} is neither UTF-8 nor UTF-16; save it as UTF-8", 2) from error
     except (ValueError, RecursionError) as error:
         hint = f"; to read the file, write @{source}" if os.path.isfile(source) else ""
-        raise Failure(f"{name} is not valid JSON: {error}{hint}", 2) from None
+        raise CommandError(f"{name} is not valid JSON: {error}{hint}", 2) from None
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

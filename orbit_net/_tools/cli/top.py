@@ -1,12 +1,11 @@
 """``orbit-net top``: an interactive live view of a cluster in the terminal."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Any, Final, Self
+from typing import Annotated, Any, Final, Self
 
 import anyio
 import typer
@@ -20,14 +19,10 @@ from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.overview import overview
 from orbit_net._tools.cli.cluster.picture import Picture
 from orbit_net._tools.cli.cluster.view import KEYS
+from orbit_net._tools.cli.cluster.watch import ClusterWatch
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.parameters import Json
 from orbit_net._tools.cli.signals import stopping
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from orbit_net._tools.cli.cluster.watch import ClusterWatch
-    from orbit_net._tools.cli.connection import ConnectionOptions
-    from orbit_net._tools.cli.parameters import Json
 
 _PAUSE = 0.05
 """The minimum seconds between redraws: many nodes may respond at the same time."""

@@ -12,7 +12,7 @@ from orbit_net._cluster.transactions.convert import TransactionIdConverter, Tran
 from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.etcd_session import any_member
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.homes import ask_homes
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net.errors import RpcError
@@ -109,7 +109,7 @@ async def _outcomes(target: str, connection: ConnectionOptions, report: OpenTran
                 answer = await stub.get_transaction_status(
                     TransactionStatusRequest(transaction_id=identity), timeout=connection.connect_timeout
                 )
-        except (Failure, RpcError):
+        except (CommandError, RpcError):
             states[node.key] = "no answer"
         else:
             state = answer.state if answer.found else None
@@ -138,10 +138,10 @@ def resolve(
       orbit-net tx resolve --plaintext localhost:50051 3f2a --abort
     """
     if commit is None:
-        raise Failure("specify --commit or --abort", 2)
+        raise CommandError("specify --commit or --abort", 2)
     doubtful = [one for one in _find(target, connection, identity) if one.role == "participant"]
     if not doubtful:
-        raise Failure(f"the transaction {identity} is not in doubt on {target}")
+        raise CommandError(f"the transaction {identity} is not in doubt on {target}")
     request = ResolveTransactionRequest(transaction_id=doubtful[0].transaction_id, commit=commit)
     answer = _ask(target, connection, lambda stub: stub.resolve_transaction(request))
     word = "committed" if commit else "aborted"
@@ -158,11 +158,13 @@ def _find(target: str, connection: ConnectionOptions, identity: str) -> list[Ope
     # A node of an earlier release ignores the prefix.
     found = [one for one in answer.transactions if one.transaction_id.startswith(identity.lower())]
     if not found and answer.more:
-        raise Failure(f"{identity} is not among the oldest transactions of {target}; upgrade the node to search all")
+        raise CommandError(
+            f"{identity} is not among the oldest transactions of {target}; upgrade the node to search all"
+        )
     if not found:
-        raise Failure(f"{target} has no unfinished transaction {identity}")
+        raise CommandError(f"{target} has no unfinished transaction {identity}")
     if len({one.transaction_id for one in found}) > 1:
-        raise Failure(f"the ID prefix {identity} matches several transactions; give more characters")
+        raise CommandError(f"the ID prefix {identity} matches several transactions; give more characters")
     return found
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from orbit_net import client
-    from orbit_net._base.aio.backend import Backend
+    from orbit_net._base.aio.backend import EventLoop
     from orbit_net.grpcio._types import CallCredentials, ChannelCredentials, Compression
     from orbit_net.grpcio.aio._interceptor import ClientCallDetails, ClientInterceptor, InterceptedCall
     from orbit_net.grpcio.aio._typing import (
@@ -196,7 +196,7 @@ class Channel(base.Channel, CallMaker):
         self._create = create
         self._local = security is not None and security.local is not None
         self._secure = native.secure if security is None else security.tls is not None
-        self._backend: Backend | None = None
+        self._backend: EventLoop | None = None
         self._schedule: Callable[..., object] | None = None
         self._calls: set[AioExchange | InterceptedCall] = set()
         self._idle = Signal()

@@ -5,7 +5,7 @@ from itertools import pairwise
 import anyio
 import pytest
 
-from orbit_net._base.aio.timer import PeriodicAlarm, Timer
+from orbit_net._base.aio.alarm import Alarm, PeriodicAlarm
 from orbit_net.testing import virtual_time
 from support.settle import turns, until
 
@@ -28,7 +28,7 @@ async def test_timer_fires_at_each_due_time_in_order():
             due.pop(0)
             rung.append(anyio.current_time() - start)
 
-        tasks.start_soon(Timer(lambda: min(due, default=None), act).run)
+        tasks.start_soon(Alarm(lambda: min(due, default=None), act).run)
         await anyio.sleep(4 * MINUTE)
         assert rung == [minutes(0), minutes(1)]
         await anyio.sleep(2 * MINUTE)
@@ -46,7 +46,7 @@ async def test_nudged_timer_fires_at_the_earlier_due_time(first):
             due.clear()
             rung.append(anyio.current_time() - start)
 
-        alarm = Timer(lambda: min(due, default=None), act)
+        alarm = Alarm(lambda: min(due, default=None), act)
         alarm.nudge()  # nobody keeps the time yet
         tasks.start_soon(alarm.run)
         await anyio.sleep(MINUTE)
@@ -60,7 +60,7 @@ async def test_nudged_timer_fires_at_the_earlier_due_time(first):
 async def test_timer_that_is_always_due_yields_to_other_tasks():
     rung = []
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(Timer(anyio.current_time, lambda: rung.append(True)).run)
+        tasks.start_soon(Alarm(anyio.current_time, lambda: rung.append(True)).run)
         await until(lambda: len(rung) > 10)
         tasks.cancel_scope.cancel()
 

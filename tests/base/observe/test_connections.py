@@ -7,7 +7,7 @@ from orbit_net.client import BackoffPolicy, BreakerPolicy, Channel, ChannelSetti
 from orbit_net.errors import RpcError
 from orbit_net.load import LoadMetrics
 from orbit_net.observe import (
-    BreakerMoved,
+    BreakerStateChanged,
     CallStarted,
     ConnectionDrained,
     ConnectionLost,
@@ -146,12 +146,12 @@ async def test_pool_emits_open_reuse_close_and_circuit_breaker_events():
                     await stub.unary(b"x")
                 network.down.clear()
                 times[0] = 6.0
-                await until(lambda: witness.of(BreakerMoved, after="open"))
+                await until(lambda: witness.of(BreakerStateChanged, after="open"))
             await network.close()
     opened, reused = witness.of(PoolConnectionOpened, target="a:1"), witness.of(PoolConnectionReused, target="a:1")
     assert len(opened) == len(witness.of(PoolConnectionClosed, target="a:1")) == 1
     assert len(reused) >= 3
-    assert witness.of(BreakerMoved)[0] == BreakerMoved("a:1", "closed", "open")
+    assert witness.of(BreakerStateChanged)[0] == BreakerStateChanged("a:1", "closed", "open")
 
 
 async def test_load_report_emits_a_server_load_event():

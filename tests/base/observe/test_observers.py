@@ -32,7 +32,7 @@ async def test_observer_receives_only_the_event_types_it_subscribed_to():
             Witness(CallEnded) as ends,
             Witness(MessageSent) as sent,
             Witness() as every,
-            Witness(Occurrence) as too,
+            Witness(Event) as too,
         ):
             await stub.unary(b"x")
             await until(lambda: len(ends.events) == 2)

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net.errors import StorageDamaged
+from orbit_net.errors import StorageCorrupted
 from orbit_net.model import NodeId
 from orbit_net.raft import (
     DurableStorage,
@@ -122,7 +122,7 @@ async def test_node_with_a_corrupt_log_recovers_from_peers_with_replace_damaged(
         log.write_bytes(log.read_bytes()[:-1] + b"?")
         with pytest.raises(ExceptionGroup) as caught:
             await cluster.start("c")
-        assert caught.group_contains(StorageDamaged, match="replace_damaged=True")
+        assert caught.group_contains(StorageCorrupted, match="replace_damaged=True")
         await cluster.start("c", replace_damaged=True)
         await until(lambda: cluster["c"].store.values == {"x": 1})
         await until(lambda: not cluster["c"].consensus._driver.core.newcomer)

@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_net._cluster.raft.storage.encoding import decode_entries, decode_membership, encode_entries
-from orbit_net.errors import DecodeError, StorageDamaged, StorageError
+from orbit_net.errors import DecodeError, StorageCorrupted, StorageError
 from orbit_net.raft import DurableStorage, Entry, HardState, Membership, MemoryStorage, Snapshot
 
 MEMBERS = Membership.of(["a", "b"], ["c"], {"a": "http://a:1"})
@@ -157,7 +157,7 @@ def test_corrupt_last_raft_record_raises_storage_damaged(tmp_path):
     storage.close()
     log = tmp_path / "log-000000000001"
     log.write_bytes(log.read_bytes().replace(b"precious", b"Precious"))
-    with pytest.raises(StorageDamaged, match=r"log-000000000001 is damaged at byte .* checksum mismatch"):
+    with pytest.raises(StorageCorrupted, match=r"log-000000000001 is damaged at byte .* checksum mismatch"):
         DurableStorage(tmp_path).load()
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from orbit_net._cluster.raft.core.messages import Entry
-from orbit_net._cluster.raft.waiters import Waiter, Waiters
+from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import OutcomeUnknown, ProposalDropped
 
 pytestmark = pytest.mark.anyio
@@ -13,7 +13,7 @@ def waiting(*places):
     """Return waiters at ``(index, term)``, and all of them together."""
     waiters, each = Waiters(), []
     for index, term in places:
-        each.append(Waiter())
+        each.append(PendingRequest())
         waiters.expect(each[-1], index, term)
     return waiters, each
 

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.state.store import Write
-from orbit_net._tools.cli.failure import RPC_STATUS, Failure
+from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._tools.cli.state_actors import read_new_state
 from orbit_net.cli import main
 from orbit_net.model import Int32Key
@@ -171,5 +171,5 @@ def test_document_is_read_in_any_unicode_encoding(tmp_path, encoding):
     ],
 )
 def test_invalid_document_is_rejected_with_its_cause(text, cause):
-    with pytest.raises(Failure, match=cause):
+    with pytest.raises(CommandError, match=cause):
         read_new_state(text, "A/a")

@@ -13,7 +13,7 @@ from orbit_net._cluster.transactions.core.records import Applied, Decided, Faile
 from orbit_net._cluster.transactions.core.step import Step
 from orbit_net._cluster.transactions.journal import Journal
 from orbit_net._cluster.wal import LocalFiles
-from orbit_net.errors import StorageDamaged, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
 from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryLog, MemoryVoteLog, Stored, TransactionId
 from support.settle import until
@@ -123,7 +123,7 @@ def test_any_flipped_bit_in_a_transaction_log_raises_storage_damaged(tmp_path, k
         flipped = bytearray(data)
         flipped[bit // 8] ^= 1 << bit % 8
         segment.write_bytes(flipped)
-        with pytest.raises(StorageDamaged, match=r"damaged at byte \d+ of .* an older copy"):
+        with pytest.raises(StorageCorrupted, match=r"damaged at byte \d+ of .* an older copy"):
             kind(tmp_path).load()
 
 

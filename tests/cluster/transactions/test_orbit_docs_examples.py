@@ -7,7 +7,7 @@ import pytest
 
 from orbit_net.client import ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, Refused
+from orbit_net.errors import ConnectionRefused, NetworkError, OrbitError, OrbitTimeout
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.raft import GrpcRaftTransport, RaftConsensus, start_raft_server
 from orbit_net.server import Server
@@ -156,7 +156,7 @@ async def test_orbit_docs_example_opens_the_circuit_breaker_after_failed_sends()
             await sender.send_message(target, Commit(TransactionId.generate(NodeId("caller"))))
         except (NetworkError, OrbitTimeout) as error:
             seen.append((type(error), error.retryable))  # already retried automatically
-        assert seen == [(Refused, True)]
+        assert seen == [(ConnectionRefused, True)]
 
         # Pattern 2: Circuit breaker for node failures, one for each node, of the pool
         errors = []

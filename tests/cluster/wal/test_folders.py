@@ -9,7 +9,7 @@ import pytest
 from orbit_net._cluster.keyspace.backup import with_checksum
 from orbit_net._cluster.wal import RecordLog
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import DecodeError, StorageDamaged, StorageError
+from orbit_net.errors import DecodeError, StorageCorrupted, StorageError
 from orbit_net.keyspace import Keyspace, read_backup
 from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode
@@ -53,7 +53,7 @@ async def assert_refused(start, folder, text):
     before = contents(folder)
     with pytest.raises(StorageError, match=text) as caught:
         await start(folder)
-    assert not isinstance(caught.value, StorageDamaged)
+    assert not isinstance(caught.value, StorageCorrupted)
     assert "damaged" not in str(caught.value).replace(str(folder), "")
     assert contents(folder) == before
 

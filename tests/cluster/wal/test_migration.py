@@ -16,7 +16,7 @@ import pytest
 from orbit_net._cluster.raft.storage.encoding import encode_entries
 from orbit_net._cluster.transactions.core.records import Failed, Finished
 from orbit_net._cluster.wal import LocalFiles
-from orbit_net.errors import ConfigurationError, StorageDamaged, StorageError
+from orbit_net.errors import ConfigurationError, StorageCorrupted, StorageError
 from orbit_net.raft import DurableStorage, Entry, HardState, KeyValueStore, decode_command
 from orbit_net.transactions import DiskLog, SqliteLog, SqliteVoteLog, TransactionId
 from support.crashing_files import Crash, CrashingFiles
@@ -155,7 +155,7 @@ def test_corrupt_format_1_raft_files_are_untouched_even_with_replace_damaged(old
     folder = old / "segments"
     spoil(folder / name)
     before = contents(folder)
-    with pytest.raises(StorageDamaged, match=f"cannot migrate .* {reason}"):
+    with pytest.raises(StorageCorrupted, match=f"cannot migrate .* {reason}"):
         read_raft(folder, replace_damaged=True)
     assert contents(folder) == before
 
@@ -203,14 +203,14 @@ def test_an_unknown_database_is_refused_and_left_unchanged(tmp_path, spoil, reas
     before = (folder / "votes.db").read_bytes()
     with pytest.raises(StorageError, match=reason) as caught:
         read_votes(folder)
-    assert not isinstance(caught.value, StorageDamaged)
+    assert not isinstance(caught.value, StorageCorrupted)
     assert (folder / "votes.db").read_bytes() == before
 
 
 @pytest.mark.parametrize("spoil", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["missing", "empty"])
 def test_a_write_ahead_log_without_its_database_is_not_treated_as_empty(old, spoil):
     spoil(old / "tx/votes.db")
-    with pytest.raises(StorageDamaged, match=r"votes\.db-wal has data"):
+    with pytest.raises(StorageCorrupted, match=r"votes\.db-wal has data"):
         read_votes(old / "tx")
     assert (old / "tx/votes.db-wal").stat().st_size
 
@@ -265,7 +265,7 @@ def test_a_lost_manifest_does_not_bring_format_1_back(old, tmp_path):
     shutil.copy(old / "segments/state", tmp_path / "raft")
     for name in ("manifest", "mark"):
         (tmp_path / "raft" / name).unlink()
-    with pytest.raises(StorageDamaged, match="manifest is missing"):
+    with pytest.raises(StorageCorrupted, match="manifest is missing"):
         read_raft(tmp_path / "raft")
 
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from orbit_net._cluster.wal import LocalFiles, RecordLog
-from orbit_net.errors import StorageDamaged, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 
 pytestmark = pytest.mark.once
 
@@ -381,7 +381,7 @@ def test_flipped_bit_in_a_segment_is_detected(tmp_path, copies, acknowledged, la
     bits = range(size * 8)
     for bit in bits if size < 250 else Random(1).sample(bits, 600):
         flip(log, bit)
-        with pytest.raises(StorageDamaged, match=message):
+        with pytest.raises(StorageCorrupted, match=message):
             read(whole)
         flip(log, bit)
 
@@ -403,7 +403,7 @@ def test_flipped_bit_in_manifest_mark_or_checkpoint_is_detected_or_harmless(tmp_
             flip(whole / name, bit)
             try:
                 assert read(whole) == ([b"state", b"more"], RECORDS)
-            except StorageDamaged:
+            except StorageCorrupted:
                 refused.add(name)
             if name != "mark":  # which is written anew
                 flip(whole / name, bit)
@@ -432,7 +432,7 @@ def test_missing_wal_file_is_detected(tmp_path, copies):
         for name in gone:
             (directory / name).unlink()
         for _ in range(2):  # nor does it pass at the second try
-            with pytest.raises(StorageDamaged, match="Ask the others"):
+            with pytest.raises(StorageCorrupted, match="Ask the others"):
                 read(directory)
 
 
@@ -460,7 +460,7 @@ def test_truncated_wal_file_is_detected(tmp_path, copies):
         for size in range(0, path.stat().st_size, 1 if path.name == max(whole.glob("log-*")).name else 11):
             directory = copies(whole)
             os.truncate(directory / path.name, size)
-            with pytest.raises(StorageDamaged, match="Ask the others"):
+            with pytest.raises(StorageCorrupted, match="Ask the others"):
                 read(directory)
             shutil.rmtree(directory)
 
@@ -485,7 +485,7 @@ def test_stale_copy_of_a_wal_file_is_detected(tmp_path, copies):
         if old == "mark":
             assert read(directory) == expected
         else:
-            with pytest.raises(StorageDamaged, match="Ask the others"):
+            with pytest.raises(StorageCorrupted, match="Ask the others"):
                 read(directory)
 
 
@@ -512,7 +512,7 @@ def test_file_copied_from_another_wal_is_detected(tmp_path, copies):
     for name in ("manifest", "mark", "log-000000000001"):
         directory = copies(tmp_path / "a")
         shutil.copy(tmp_path / "b" / name, directory / name)
-        with pytest.raises(StorageDamaged):
+        with pytest.raises(StorageCorrupted):
             read(directory)
 
 
@@ -522,7 +522,7 @@ def test_newer_wal_format_is_rejected_but_not_reported_as_corruption(tmp_path, m
     monkeypatch.undo()
     with pytest.raises(StorageError, match=r"newer format.*version 2") as caught:
         read(tmp_path)
-    assert not isinstance(caught.value, StorageDamaged)
+    assert not isinstance(caught.value, StorageCorrupted)
 
 
 # --- others --------------------------------------------------------------------------------------

@@ -28,7 +28,7 @@ def test_channel_defaults_to_300_s_idle_timeout_and_fixed_windows():
     assert settings.keepalive == KeepaliveSettings()
     assert settings.adaptive_window is False
     assert ServerSettings().keepalive == ServerKeepaliveSettings()
-    assert ServerSettings().life == LifeSettings()
+    assert ServerSettings().life == ConnectionAgeSettings()
     upkeep = settings.upkeep()
     assert upkeep.life.max_idle == 300.0
     assert upkeep.patience.stall == upkeep.patience.handshake == float("inf")

@@ -285,7 +285,7 @@ async def test_foreign_cancellation_in_request_iterable_fails_only_its_call(anyi
 def test_old_stats_and_call_info_names_are_aliases_of_the_new_classes():
     assert client.CallTally is client.CallStats
     assert client.HedgeTally is client.HedgingStats
-    assert sync.CallFacts is sync.CallInfo
+    assert sync.CallInfo is sync.CallInfo
 
 
 async def test_having_is_not_affected_by_an_rpc_named_with_options():

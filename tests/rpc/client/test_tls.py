@@ -10,7 +10,7 @@ import pytest
 from anyio.streams.tls import TLSListener, TLSStream
 from grpclib.exceptions import GRPCError
 
-from orbit_net._rpc.http2 import PatienceSettings
+from orbit_net._rpc.http2 import PeerTimeoutSettings
 from orbit_net._rpc.transport.credentials import build_context
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, TlsConfig
 from orbit_net.errors import ConfigurationError, ConnectError, RpcError

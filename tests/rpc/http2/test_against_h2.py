@@ -5,7 +5,7 @@ from random import Random
 import h2.settings
 import pytest
 
-from orbit_net._rpc.http2 import Connection, WireSettings
+from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import (
     HeadersReceived,
     MessagesReceived,
@@ -37,7 +37,7 @@ class Conversation:
     def __init__(self, random, *, ours_is_client, settings):
         self.random = random
         self.client = ours_is_client
-        self.ours = End(Connection(client=ours_is_client, settings=settings))
+        self.ours = End(H2Connection(client=ours_is_client, settings=settings))
         self.h2 = H2Peer(client=not ours_is_client, window=random.choice((65_535, 1_000, 200_000)))
         self.sent = {}  # (who, stream) → the messages
         self.metadata = {}  # (who, stream, where) → the fields
@@ -309,7 +309,7 @@ def test_random_traffic_with_the_h2_library_agrees_on_messages_and_windows(side,
 @pytest.mark.parametrize("seed", range(4))
 def test_padded_data_from_h2_is_charged_equally_on_both_sides(seed):
     random = Random(seed)
-    peer, server = H2Peer(client=True), Connection(client=False)
+    peer, server = H2Peer(client=True), H2Connection(client=False)
     server.receive_data(peer.take())
     peer.receive(server.data_to_send())
     stream_id = peer.open(REQUEST.fields)
@@ -332,7 +332,7 @@ def test_padded_data_from_h2_is_charged_equally_on_both_sides(seed):
 
 def test_h2_reads_our_goaway():
     """A GOAWAY reaches h2 with its id, code and reason (what follows it h2 would not read: it cannot drain)."""
-    peer, server = H2Peer(client=True), Connection(client=False)
+    peer, server = H2Peer(client=True), H2Connection(client=False)
     server.receive_data(peer.take())
     stream_id = peer.open(REQUEST.fields)
     peer.send_end(stream_id)

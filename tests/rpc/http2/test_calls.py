@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection, HeaderTemplate, WireSettings
+from orbit_net._rpc.http2 import H2Connection, HeaderTemplate, WireSettings
 from orbit_net._rpc.http2.deframer import CompressedMessage
 from orbit_net._rpc.http2.events import HeadersReceived, SettingsReceived, StreamEnded, StreamFailed, TrailersReceived
 from support import rawframes as raw
@@ -103,7 +103,7 @@ def test_a_trailers_only_answer_is_trailers_without_headers(pair):
 @pytest.mark.parametrize("chunk", [None, 1])
 def test_informational_headers_are_skipped(chunk):
     """Any number of 1xx header blocks before the response are not events (RFC 9113 §8.1)."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     stream_id = client.open_stream(RESPONSE)
     events = feed(
         client,
@@ -190,7 +190,7 @@ def test_a_message_over_the_limit_is_refused_at_its_prefix():
 
 def test_a_bad_message_that_ends_its_stream_closes_it():
     """The frame that carries the bad message may be the last: the stream no longer counts as open."""
-    client = Connection(client=True, settings=WireSettings(max_message=10))
+    client = H2Connection(client=True, settings=WireSettings(max_message=10))
     stream_id = client.open_stream(RESPONSE)
     client.send_end(stream_id)
     client.data_to_send()
@@ -204,12 +204,12 @@ def test_a_bad_message_that_ends_its_stream_closes_it():
 
 def test_a_stream_that_ends_inside_a_message_fails():
     """A request or response cut short is INTERNAL, not a shorter message."""
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     head = raw.PREFACE + raw.settings()
     cut = raw.message(b"abc")[:-1]
     events = feed(server, head + raw.headers(1) + raw.data(1, cut, end=True))
     assert [event[0] for event in plain(events)] == ["SettingsReceived", "headers", "failed"]
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     client.open_stream(RESPONSE)
     answer = raw.headers(1, raw.RESPONSE) + raw.data(1, cut) + raw.headers(1, raw.TRAILERS, end=True)
     events = feed(client, raw.settings() + answer)

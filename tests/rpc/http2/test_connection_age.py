@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._rpc.http2 import LifeSettings
+from orbit_net._rpc.http2 import ConnectionAgeSettings
 from orbit_net._rpc.http2.connection_age import ConnectionAge, Retirement
 from orbit_net.errors import ConfigurationError
 
@@ -20,7 +20,7 @@ def test_connection_age_and_idle_limits_are_off_by_default():
 @pytest.mark.parametrize("value", [0, -1.0, float("nan")])
 def test_connection_age_settings_must_be_positive(name, value):
     with pytest.raises(ConfigurationError, match=f"{name} is {value}"):
-        LifeSettings(**{name: value})
+        ConnectionAgeSettings(**{name: value})
 
 
 def test_connection_retires_once_at_max_idle_after_its_last_call():

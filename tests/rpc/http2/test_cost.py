@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection, HeaderTemplate, WireSettings
+from orbit_net._rpc.http2 import H2Connection, HeaderTemplate, WireSettings
 from orbit_net._rpc.http2.hpack import HeaderEncoder
 from support import rawframes as raw
 from support.wirepair import REQUEST, RESPONSE, TRAILERS_ONLY, Pair, feed
@@ -35,7 +35,7 @@ def assert_linear(work, small, factor=8):
 
 def server():
     """Return a server that allows everything, after the hello."""
-    connection = Connection(client=False, settings=WIDE)
+    connection = H2Connection(client=False, settings=WIDE)
     connection.receive_data(HELLO)
     connection.data_to_send()
     return connection
@@ -61,7 +61,7 @@ def large_message_in_frames_of_one_byte(size):
 
 
 def large_frame_byte_by_byte(size):
-    connection = Connection(client=False, settings=WireSettings(max_frame_size=2**24 - 1))
+    connection = H2Connection(client=False, settings=WireSettings(max_frame_size=2**24 - 1))
     connection.receive_data(HELLO)
     data = raw.frame(0xEE, 0, 0, bytes(size))
     return lambda: feed(connection, data, 1)
@@ -94,7 +94,7 @@ def messages_queued_and_sent(count):
 
 
 def a_large_message_sent_through_a_tiny_window(size):
-    connection = Connection(client=False)
+    connection = H2Connection(client=False)
     connection.receive_data(raw.PREFACE + raw.settings((4, 0)) + raw.headers(1))
     connection.send_headers(1, RESPONSE)
     connection.send_message(1, bytes(10 * size))
@@ -187,7 +187,7 @@ def test_unread_streams_cost_the_others_nothing(waiting):
     streams for each."""
 
     def work(count):
-        connection = Connection(
+        connection = H2Connection(
             client=False,
             settings=WireSettings(stream_window=2**20, connection_window=65_535, max_concurrent_streams=2**20),
         )

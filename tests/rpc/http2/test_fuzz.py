@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._rpc.http2 import Connection, WireSettings
+from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import HeadersReceived, MessagesReceived, StreamReset, TrailersReceived
 from orbit_net.errors import LocalProtocolError
 from support import rawframes as raw
@@ -68,7 +68,7 @@ CUTS = st.one_of(st.none(), st.integers(1, 40), st.integers(0, 2**32).map(Random
 
 def make(side, opened=3):
     """Return an end with small limits; a client has a few streams open."""
-    connection = Connection(client=side == "client", settings=SMALL)
+    connection = H2Connection(client=side == "client", settings=SMALL)
     if side == "client":
         for _ in range(opened):
             stream_id = connection.open_stream(REQUEST)
@@ -305,7 +305,7 @@ def unknown_frames(_):
 def test_connection_holds_under_16_mib_against_a_greedy_peer(attack):
     with traced() as memory:
         before, _ = memory()
-        connection = Connection(client=False)
+        connection = H2Connection(client=False)
         connection.receive_data(hello("server"))
         for number in range(3_000):
             connection.receive_data(attack(number))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection, WireSettings
+from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import (
     ConnectionFailed,
     GoAwayReceived,
@@ -50,7 +50,7 @@ def test_two_phase_drain_accepts_in_flight_streams_and_waits_for_them():
 
 def test_streams_are_accepted_between_the_two_goaways_of_a_drain():
     """Between the two steps streams are still taken: a client may not have heard of the first (RFC 9113 §6.8)."""
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings())
     server.data_to_send()
     server.drain()
@@ -105,7 +105,7 @@ def test_error_goaway_is_reported_with_code_and_debug_data():
 
 def test_several_goaways_may_lower_the_id_and_never_raise_it():
     """RFC 9113 §6.8: the last stream id MUST NOT increase."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     streams = [client.open_stream(REQUEST) for _ in range(3)]
     client.receive_data(raw.settings() + raw.goaway(LAST) + raw.goaway(3))
     assert sorted(stream_id for stream_id in streams if client.streams[stream_id].closed) == [5]
@@ -135,7 +135,7 @@ def test_frames_after_a_goaway_are_still_read():
 
 def test_a_server_sends_the_same_goaway_once():
     """A second GOAWAY with the same id is not sent; ids of refused and malformed streams count as seen."""
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1) + raw.headers(3, [("x", "y")]))
     server.data_to_send()
     server.goaway(raw.NO_ERROR, b"max_age")
@@ -177,7 +177,7 @@ def test_failed_connection_sends_one_goaway_and_nothing_more():
 
 def test_error_goaway_carries_the_last_processed_stream_id():
     """The GOAWAY of an error carries the last processed stream (RFC 9113 §5.4.1)."""
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1) + raw.headers(7))
     events = server.receive_data(raw.data(0))
     assert [event.stream_id for event in events if isinstance(event, StreamFailed)] == [1, 7]

@@ -5,7 +5,7 @@ from random import Random
 import hpack
 import pytest
 
-from orbit_net._rpc.http2 import Connection, HeaderBlock, HeaderTemplate, WireSettings
+from orbit_net._rpc.http2 import H2Connection, HeaderBlock, HeaderTemplate, WireSettings
 from orbit_net._rpc.http2.events import HeadersReceived, TrailersReceived
 from orbit_net._rpc.http2.hpack import FieldReader, HeaderDecoder, HeaderEncoder, list_size
 from orbit_net.errors import RemoteProtocolError
@@ -483,7 +483,7 @@ def test_header_block_split_over_tiny_continuations_is_reassembled():
     frames = raw.frame(raw.HEADERS, raw.END_STREAM, 1) + b"".join(
         raw.frame(raw.CONTINUATION, 0, 1, block[start : start + 3]) for start in range(0, len(block), 3)
     )
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     events = server.receive_data(
         raw.PREFACE + raw.settings() + frames + raw.frame(raw.CONTINUATION, raw.END_HEADERS, 1)
     )

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._rpc.http2 import Connection, WireSettings
+from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import ConnectionFailed, StreamFailed
 from support import rawframes as raw
 from support.wirepair import REQUEST, RESPONSE, TRAILERS_ONLY, feed
@@ -18,7 +18,7 @@ GO = raw.PREFACE + raw.settings() + raw.settings(ack=True)
 
 def server(*frames, chunk=None, settings=None):
     """Return a server that has seen a client's hello and these frames, and the events of the frames."""
-    connection = Connection(client=False, settings=settings)
+    connection = H2Connection(client=False, settings=settings)
     connection.receive_data(GO)
     connection.data_to_send()
     return connection, feed(connection, b"".join(frames), chunk)
@@ -26,7 +26,7 @@ def server(*frames, chunk=None, settings=None):
 
 def client(*frames, streams=1, chunk=None, settings=None):
     """Return a client with open streams that has seen a server's SETTINGS and these frames, and their events."""
-    connection = Connection(client=True, settings=settings)
+    connection = H2Connection(client=True, settings=settings)
     connection.receive_data(raw.settings() + raw.settings(ack=True))
     for _ in range(streams):
         connection.open_stream(REQUEST)
@@ -366,7 +366,7 @@ def test_frames_up_to_our_announced_max_frame_size_are_accepted():
     settings = WireSettings(max_frame_size=2**20)
     connection, events = server(OPEN, raw.data(1, raw.message(bytes(200_000))), settings=settings)
     assert len(events[1].messages[0]) == 200_000
-    hello = Connection(client=False, settings=settings).data_to_send()
+    hello = H2Connection(client=False, settings=settings).data_to_send()
     assert b"\0\5\0\x10\0\0" in raw.split(hello)[0][3]
     assert connection.failure is None
 

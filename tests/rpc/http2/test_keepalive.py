@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection, KeepaliveSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2 import H2Connection, KeepaliveSettings, ServerKeepaliveSettings
 from orbit_net._rpc.http2.keepalive import MAX_STRIKES, Keepalive, KeepaliveAction, PingStrikes
 from orbit_net.errors import ConfigurationError, RemoteProtocolError
 from support import rawframes as raw
@@ -152,7 +152,7 @@ def test_ping_after_a_response_clears_ping_strikes():
 
 def strict_server():
     """Return a server that judges pings, after the hello of a client."""
-    server = Connection(client=False, strikes=PingStrikes(ServerKeepaliveSettings()))
+    server = H2Connection(client=False, strikes=PingStrikes(ServerKeepaliveSettings()))
     server.tick(0.0)
     server.receive_data(raw.PREFACE + raw.settings() + raw.settings(ack=True))
     server.data_to_send()

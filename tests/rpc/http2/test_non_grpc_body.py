@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._base.log.escape import printable
-from orbit_net._rpc.http2 import Connection
+from orbit_net._rpc.http2 import H2Connection
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net.status import Status, status_from_http
 from support import rawframes as raw
@@ -25,7 +25,7 @@ TYPES = st.sampled_from(
 
 def asked():
     """Return a client that has made one request, to be answered with what is fed."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     client.tick(0.0)
     client.open_stream(REQUEST)
     client.receive_data(raw.settings())

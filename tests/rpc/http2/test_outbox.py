@@ -5,16 +5,16 @@ from collections import Counter
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection, WireSettings
+from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import MessagesReceived, TrailersReceived
-from orbit_net._rpc.http2.stream import Stream
+from orbit_net._rpc.http2.stream import H2Stream
 from support import rawframes as raw
 from support.wirepair import REQUEST, RESPONSE, TRAILERS, Pair, started_server
 
 
 def wide(**settings):
     """Return a client whose peer allows everything: 100 streams, and windows that do not matter here."""
-    client = Connection(client=True, settings=WireSettings(**settings))
+    client = H2Connection(client=True, settings=WireSettings(**settings))
     client.receive_data(raw.settings((4, 2**30)) + raw.window_update(0, 2**30))
     client.data_to_send()
     return client
@@ -95,7 +95,7 @@ def test_frames_are_no_larger_than_the_peer_allows_or_we_do():
 
 def test_the_connection_window_is_shared_in_turns():
     """When the connection's window opens a little, the streams that wait share it; an end needs none of it."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     client.receive_data(raw.settings((4, 2**30)))
     first, second, third = (client.open_stream(REQUEST) for _ in range(3))
     client.send_message(first, bytes(100_000))
@@ -128,7 +128,7 @@ def test_stream_with_a_closed_window_does_not_block_other_streams():
 def streams_alive():
     """Count the streams that something still refers to."""
     gc.collect()
-    return sum(issubclass(type(thing), Stream) for thing in gc.get_objects())
+    return sum(issubclass(type(thing), H2Stream) for thing in gc.get_objects())
 
 
 @pytest.mark.slow
@@ -281,7 +281,7 @@ def test_new_connection_queues_preface_settings_and_window_update():
     assert [kind for kind, *_ in raw.split(hello)] == [raw.SETTINGS, raw.WINDOW_UPDATE]
     assert raw.increments(hello, 0) == 4_194_304 - 65_535
     assert [kind for kind, *_ in raw.split(server.data_to_send())] == [raw.SETTINGS, raw.WINDOW_UPDATE]
-    exact = Connection(client=False, settings=WireSettings(connection_window=65_535))
+    exact = H2Connection(client=False, settings=WireSettings(connection_window=65_535))
     assert [kind for kind, *_ in raw.split(exact.data_to_send())] == [raw.SETTINGS]
 
 

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection, FloodLimits, PatienceSettings
+from orbit_net._rpc.http2 import FloodLimits, H2Connection, PeerTimeoutSettings
 from orbit_net._rpc.http2.events import ConnectionFailed, StreamFailed
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts
 from orbit_net.errors import ConfigurationError
@@ -12,7 +12,7 @@ from orbit_net.status import Status
 from support import rawframes as raw
 from support.wirepair import RESPONSE, started_server
 
-SETTINGS = PatienceSettings()
+SETTINGS = PeerTimeoutSettings()
 
 
 def watched(connection=None, *, born=0.0):
@@ -34,7 +34,7 @@ def test_peer_timeouts_default_to_10_10_20_and_60_seconds():
 @pytest.mark.parametrize("value", [0, -1.0, float("nan")])
 def test_peer_timeouts_must_be_positive(name, value):
     with pytest.raises(ConfigurationError, match=f"{name} is {value}"):
-        PatienceSettings(**{name: value})
+        PeerTimeoutSettings(**{name: value})
 
 
 HELLOS = {
@@ -58,7 +58,7 @@ def test_connection_ends_if_no_settings_arrive_within_ten_seconds(name):
 
 def test_unacknowledged_settings_time_out_after_twenty_seconds():
     """Else SETTINGS_TIMEOUT (RFC 9113 §6.5.3)."""
-    connection, timeouts = watched(Connection(client=False))
+    connection, timeouts = watched(H2Connection(client=False))
     connection.receive_data(raw.PREFACE + raw.settings())
     assert timeouts.due(15.0) == 20.0
     assert timeouts.check(19.9) == []
@@ -122,7 +122,7 @@ def test_idle_connection_schedules_a_timeout_check_every_ten_seconds():
 
 def blocked(count=1, *, connection=None):
     """Return a server with ``count`` replies that their client's zero windows hold back, and its watch."""
-    connection = connection or Connection(client=False)
+    connection = connection or H2Connection(client=False)
     connection.receive_data(raw.PREFACE + raw.settings((4, 0)) + raw.settings(ack=True))
     for number in range(count):
         reply(connection, 2 * number + 1)
@@ -143,7 +143,7 @@ def test_a_stream_without_progress_is_reset():
     assert timeouts.check(100.0) == []
     assert timeouts.check(159.9) == []
     assert timeouts.due(159.9) == 160.0
-    text = "the peer's flow-control window stayed closed for 60 s (PatienceSettings.stall)"
+    text = "the peer's flow-control window stayed closed for 60 s (PeerTimeoutSettings.stall)"
     assert timeouts.check(160.0) == [
         StreamFailed(stream_id, Status.RESOURCE_EXHAUSTED, text, reset=True) for stream_id in (1, 3)
     ]

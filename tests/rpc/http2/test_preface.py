@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection
+from orbit_net._rpc.http2 import H2Connection
 from orbit_net._rpc.http2.events import ConnectionFailed, SettingsReceived
 from support import rawframes as raw
 from support.wirepair import feed
@@ -68,7 +68,7 @@ def test_preface_error_quotes_the_first_bytes_of_an_unknown_client(data, chunk):
 @pytest.mark.parametrize("chunk", [None, 1, 5])
 def test_preface_error_quotes_the_status_line_of_an_http1_server(chunk):
     answer = b"HTTP/1.1 400 Bad Request\r\nServer: nginx\r\n\r\n"
-    text = failure(Connection(client=True), answer, chunk)
+    text = failure(H2Connection(client=True), answer, chunk)
     assert "the server speaks HTTP/1" in text
     assert chunk or "'HTTP/1.1 400 Bad Request'" in text
 
@@ -76,8 +76,8 @@ def test_preface_error_quotes_the_status_line_of_an_http1_server(chunk):
 @pytest.mark.parametrize("chunk", [None, 1, 5])
 def test_preface_error_identifies_a_tls_server(chunk):
     """An alert is all that a TLS server has to say to plain text; it may be shorter than a frame header."""
-    assert "the server speaks TLS" in failure(Connection(client=True), TLS_ALERT, chunk, eof=True)
-    assert "the server speaks TLS" in failure(Connection(client=True), TLS_HELLO, chunk)
+    assert "the server speaks TLS" in failure(H2Connection(client=True), TLS_ALERT, chunk, eof=True)
+    assert "the server speaks TLS" in failure(H2Connection(client=True), TLS_HELLO, chunk)
 
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
@@ -101,7 +101,7 @@ def test_the_first_frame_of_a_client_is_settings(frame):
 @pytest.mark.parametrize("size", range(1, 34))
 def test_eof_inside_the_client_preface_is_reported_as_truncation(size):
     hello = (raw.PREFACE + raw.settings((3, 1)))[:size]
-    connection = Connection(client=False)
+    connection = H2Connection(client=False)
     assert connection.receive_data(hello) == []
     [failed] = connection.receive_eof()
     assert ("client's SETTINGS" if size < 33 else "middle of a frame") in str(failed.error)
@@ -118,7 +118,7 @@ def test_eof_inside_the_server_preface_is_reported_as_truncation(size):
 def test_eof_before_any_byte_is_not_an_error():
     """A port scan opens and closes: no error, no event."""
     for client in (True, False):
-        connection = Connection(client=client)
+        connection = H2Connection(client=client)
         assert connection.receive_eof() == []
         assert connection.failure is None
 

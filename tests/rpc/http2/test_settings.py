@@ -3,7 +3,7 @@
 import pytest
 from h2.errors import ErrorCodes
 
-from orbit_net._rpc.http2 import Connection, FloodLimits, WireSettings
+from orbit_net._rpc.http2 import FloodLimits, H2Connection, WireSettings
 from orbit_net._rpc.http2.settings import PeerSettings, parse_settings
 from orbit_net.errors import ConfigurationError, RemoteProtocolError
 from support import rawframes as raw
@@ -46,7 +46,7 @@ def test_first_settings_frame_carries_the_configured_values():
     settings = WireSettings(
         stream_window=70_000, max_concurrent_streams=7, max_frame_size=20_000, max_header_list=9_999
     )
-    hello = Connection(client=False, settings=settings).data_to_send()
+    hello = H2Connection(client=False, settings=settings).data_to_send()
     [(_, _, _, payload), *_] = raw.split(hello)
     assert dict(parse_settings(payload, 0, len(payload))) == {1: 4_096, 4: 70_000, 5: 20_000, 6: 9_999, 3: 7}
 

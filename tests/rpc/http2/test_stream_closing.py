@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._rpc.http2 import Connection, WireSettings
+from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import (
     HeadersReceived,
     LateTrailers,
@@ -149,7 +149,7 @@ def test_request_data_after_an_early_response_is_dropped():
 
 def test_reset_no_error_after_a_complete_answer_is_no_failure():
     """RST_STREAM(NO_ERROR) behind the trailers says nothing new; before them it is a reset like any other."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     first, second = client.open_stream(REQUEST), client.open_stream(REQUEST)
     events = client.receive_data(
         raw.settings() + raw.headers(first, raw.RESPONSE + raw.TRAILERS, end=True) + raw.reset(first, raw.NO_ERROR)
@@ -251,7 +251,7 @@ def test_reset_streams_count_toward_the_limit_until_released():
 
 def test_too_many_streams_are_refused_one_by_one():
     """Above MAX_CONCURRENT_STREAMS a stream gets REFUSED_STREAM; the others go on (RFC 9113 §5.1.2)."""
-    server = Connection(client=False, settings=WireSettings(max_concurrent_streams=2))
+    server = H2Connection(client=False, settings=WireSettings(max_concurrent_streams=2))
     body = raw.message(b"hello")
     streams = b"".join(raw.headers(number) + raw.data(number, body, end=True) for number in (1, 3, 5, 7))
     events = server.receive_data(raw.PREFACE + raw.settings() + streams)
@@ -264,7 +264,7 @@ def test_too_many_streams_are_refused_one_by_one():
 
 def test_client_opens_streams_only_within_max_concurrent_streams():
     """The client assumes 100 streams until SETTINGS arrive, then what they say, none included."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     streams = [client.open_stream(REQUEST) for _ in range(100)]
     assert not client.can_open
     with pytest.raises(LocalProtocolError):
@@ -313,7 +313,7 @@ def test_eof_fails_each_open_stream_once_as_unavailable():
 
 def test_request_trailers_end_a_request():
     """HTTP/2 lets a request have trailers (RFC 9113 §8.1); gRPC has no use for them, and they are dropped."""
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     events = server.receive_data(
         raw.PREFACE
         + raw.settings()

@@ -7,7 +7,7 @@ import pytest
 from hyperframe.frame import RstStreamFrame
 
 from orbit_net._rpc.http2 import WireSettings
-from orbit_net.server import PatienceSettings, ServerSettings
+from orbit_net.server import PeerTimeoutSettings, ServerSettings
 from support.echo import Echo
 from support.memory import in_memory
 from support.patience import HANG
@@ -103,7 +103,7 @@ async def test_handlers_that_wait_to_send_end_with_their_calls():
 
 async def test_stalled_readers_are_reset_so_queued_replies_proceed():
     service = Generous()
-    settings = ServerSettings(patience=PatienceSettings(stall=0.1))
+    settings = ServerSettings(patience=PeerTimeoutSettings(stall=0.1))
     async with raw_client(service, settings=settings) as (server, peer):
         await peer.send(peer.settings(INITIAL_WINDOW_SIZE=0))
         await ask(peer, "/test.Echo/Unary", b"big", 20)
@@ -115,7 +115,7 @@ async def test_stalled_readers_are_reset_so_queued_replies_proceed():
 
 async def test_server_closes_a_connection_whose_peer_reads_nothing():
     service = Generous()
-    settings = ServerSettings(patience=PatienceSettings(stall=0.1))
+    settings = ServerSettings(patience=PeerTimeoutSettings(stall=0.1))
     async with raw_client(service, settings=settings) as (server, peer):
         await peer.send(peer.settings(INITIAL_WINDOW_SIZE=2**31 - 1), peer.window(0, 2**31 - 1 - 65_535))
         await ask(peer, "/test.Echo/Unary", b"big", 20)

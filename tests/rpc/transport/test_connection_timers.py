@@ -12,10 +12,10 @@ import pytest
 from hyperframe.frame import GoAwayFrame, HeadersFrame, PingFrame, RstStreamFrame, SettingsFrame
 
 from orbit_net._rpc.http2 import (
+    ConnectionAgeSettings,
     HeaderTemplate,
     KeepaliveSettings,
-    LifeSettings,
-    PatienceSettings,
+    PeerTimeoutSettings,
     ServerKeepaliveSettings,
     WireSettings,
 )
@@ -149,7 +149,7 @@ async def test_idle_client_closes_with_a_graceful_goaway(link):
 
 async def test_a_client_with_calls_is_not_idle(link):
     """However long a call is silent; idleness begins with its end."""
-    connection, peer = link(client=True, life=LifeSettings(max_idle=50))
+    connection, peer = link(client=True, life=ConnectionAgeSettings(max_idle=50))
     stream = connection.open_stream(REQUEST)
     await started(connection, peer)
     await anyio.sleep(200)  # four times the limit
@@ -170,7 +170,7 @@ async def test_server_drains_a_connection_at_max_idle(link):
 
 async def test_idleness_of_a_server_begins_when_the_last_call_has_ended(link):
     """Not with its last byte read."""
-    connection, peer = link(client=False, keepalive=SERVER, life=LifeSettings(max_idle=100))
+    connection, peer = link(client=False, keepalive=SERVER, life=ConnectionAgeSettings(max_idle=100))
     await started(connection, peer)
     await peer.send(peer.headers(1, request_headers(), end=True))
     await until(lambda: link.requests)
@@ -234,7 +234,7 @@ async def test_pending_input_is_read_before_timing_out_after_a_local_stall(chunk
     """What came in time counts, however late it is read: a handler computed, or the whole machine slept."""
     ours, theirs = memory_pair()
     peer = RawPeer(theirs)
-    upkeep = UpkeepSettings(keepalive=SERVER, patience=PatienceSettings(handshake=0.05))
+    upkeep = UpkeepSettings(keepalive=SERVER, patience=PeerTimeoutSettings(handshake=0.05))
     connection = Connection(ours, client=False, upkeep=upkeep)
     hello = PREFACE + peer.settings().serialize()
     async with anyio.create_task_group() as tasks:

@@ -4,7 +4,7 @@ import sys
 
 import anyio
 
-from orbit_net.server import PatienceSettings, Server, ServerSettings
+from orbit_net.server import PeerTimeoutSettings, Server, ServerSettings
 from support.echo import Echo, RawCodec
 
 BIG = bytes(1_048_576)
@@ -23,7 +23,7 @@ async def main():
     from orbit_net._rpc.transport import connection_timers as upkeep
 
     connection._STALL, upkeep._FLUSH = 2.0, 1.0
-    patience = PatienceSettings(handshake=1.5, frame=1.5, acknowledgement=2.5, stall=1.5)
+    patience = PeerTimeoutSettings(handshake=1.5, frame=1.5, acknowledgement=2.5, stall=1.5)
     async with Server([Victim()], codec=RawCodec(), settings=ServerSettings(patience=patience)) as server:
         [target] = await server.listen("0.0.0.0:0")
         sys.stdout.write(f"{target.rpartition(':')[2]}\n")

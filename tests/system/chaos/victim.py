@@ -12,7 +12,7 @@ import anyio
 import anyio.to_thread
 from grpclib.const import Cardinality, Handler
 
-from orbit_net._rpc.http2 import PatienceSettings
+from orbit_net._rpc.http2 import PeerTimeoutSettings
 from orbit_net.codec import Codec
 from orbit_net.proto.orbit.shared import MessageProto
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, Service
@@ -76,7 +76,7 @@ async def main():
     """Serve until standard input ends."""
     settings = ServerSettings(
         connections=ConnectionLimits(total=200, per_peer=100),
-        patience=PatienceSettings(handshake=1.0, frame=1.0, acknowledgement=1.0, stall=0.5),
+        patience=PeerTimeoutSettings(handshake=1.0, frame=1.0, acknowledgement=1.0, stall=0.5),
     )
     async with Server([Victim()], codec=BytesOrProtobuf(), settings=settings) as server:
         [target] = await server.listen("0.0.0.0:0")

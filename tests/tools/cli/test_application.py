@@ -13,7 +13,7 @@ import typer
 from orbit_net._tools.cli import command_group
 from orbit_net._tools.cli.application import COMMANDS, Command
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net.cli import main
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.status import Status
@@ -123,10 +123,10 @@ def test_subcommands_get_shared_options_and_help(command, capsys):
 @pytest.mark.parametrize(
     ("error", "status", "text"),
     [
-        (Failure("no such thing\x1b[2J", 9), 9, "orbit-net: no such thing\\x1b[2J\n"),
+        (CommandError("no such thing\x1b[2J", 9), 9, "orbit-net: no such thing\\x1b[2J\n"),
         (ConfigurationError("a bad one"), 1, "orbit-net: a bad one\n"),
         (RpcError(Status.NOT_FOUND, "nobody"), 69, "ERROR:\n  Code: NotFound\n  Message: nobody\n"),
-        (ExceptionGroup("", [ExceptionGroup("", [Failure("inside")])]), 1, "orbit-net: inside\n"),
+        (ExceptionGroup("", [ExceptionGroup("", [CommandError("inside")])]), 1, "orbit-net: inside\n"),
     ],
     ids=lambda value: type(value).__name__,
 )

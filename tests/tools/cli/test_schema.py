@@ -53,7 +53,7 @@ async def test_schema_tolerates_a_missing_import_that_is_not_used():
 async def test_schema_error_names_the_type_of_a_missing_import():
     schema = Schema(Counted(file("a", "b.proto", field=".b.M")))
     for _ in range(2):
-        with pytest.raises(Failure, match=r"the descriptors of a\.proto cannot be used: .*\.b\.M"):
+        with pytest.raises(CommandError, match=r"the descriptors of a\.proto cannot be used: .*\.b\.M"):
             await schema.message_class("a.M")
 
 

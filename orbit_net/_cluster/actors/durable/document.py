@@ -18,7 +18,7 @@ from orbit_net._cluster.actors.durable.tags import with_tags
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.durable.state import StoredState
 
 FORMAT: Final = 1
@@ -85,7 +85,7 @@ def parse_record(data: bytes) -> dict[str, Any]:
     return stored
 
 
-def read_document(stored: Mapping[str, Any], schema: Schema) -> Document:
+def read_document(stored: Mapping[str, Any], schema: ActorSchema) -> Document:
     """Convert a parsed record, and upgrade its state. Raises :class:`Mismatch`, or the error of the upgrade hook."""
     with expecting_document():
         state, version = with_tags(stored["state"], stored.get("tags")), int(stored["schema"])

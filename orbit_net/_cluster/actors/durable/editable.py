@@ -19,7 +19,7 @@ from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
 
 _VALUE: Final = "$value"
 
@@ -48,7 +48,7 @@ def from_editable(value: Any) -> Any:
     return with_tags(value, tag)
 
 
-def validated(schema: Schema, edited: Any, version: int, stored: Any) -> StoredState:
+def validated(schema: ActorSchema, edited: Any, version: int, stored: Any) -> StoredState:
     """Return an edited state of a schema ``version`` as its class would write it.
 
     A field that the class lacks cannot be checked, so it is accepted only if the ``stored`` state has it with that

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     import inspect
 
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net.model import AddressableReference
 
@@ -43,7 +43,7 @@ class DurableRef(ActorRef):
 
     __slots__ = ("_host", "_key", "_schema")
 
-    def __init__(self, host: Host, schema: Schema, reference: AddressableReference, **options: Any) -> None:
+    def __init__(self, host: Host, schema: ActorSchema, reference: AddressableReference, **options: Any) -> None:
         super().__init__(host.node, reference, **options)
         self._key = ""
         self._host = host

@@ -11,7 +11,7 @@ from orbit_net._cluster.actors.durable.actor import Actor
 from orbit_net._cluster.actors.durable.host import Host
 from orbit_net._cluster.actors.durable.reference import DurableRef
 from orbit_net._cluster.actors.durable.runner import DurableRunner
-from orbit_net._cluster.actors.durable.schema import Schema, is_durable
+from orbit_net._cluster.actors.durable.schema import ActorSchema, is_durable
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class ActorClass(ActorType):
             factory = lambda _: actor_class()  # noqa: E731
         local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
         super().__init__(actor_class, name, factory, local)
-        self.schema = Schema.of(actor_class)
+        self.schema = ActorSchema.of(actor_class)
         for method in self._methods:
             self.schema.method(method)
 
@@ -81,5 +81,5 @@ class Registry:
         via: tuple[NodeId, ...],
     ) -> DurableRef:
         """Return a handle of an actor, whose class need not be registered."""
-        schema = Schema.of(actor_class)
+        schema = ActorSchema.of(actor_class)
         return DurableRef(self.host, schema, reference, timeout=timeout, idempotent=idempotent, via=via)

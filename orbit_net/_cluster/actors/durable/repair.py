@@ -19,7 +19,7 @@ from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.inspection import Parts
-    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.state.store import StateStore
 
 _log: Final = logging.getLogger("orbit_net.messaging")
@@ -68,7 +68,9 @@ class _Rejected(Exception):
         self.status = status
 
 
-async def apply(store: StateStore, actor: str, repair: Repair, schema: Schema | None, fence: int | None) -> Outcome:
+async def apply(
+    store: StateStore, actor: str, repair: Repair, schema: ActorSchema | None, fence: int | None
+) -> Outcome:
     """Change an actor's record. ``schema`` is None if no class is at hand, and ``fence`` without a claim."""
     for _ in range(_ATTEMPTS):
         is_sent = False
@@ -89,7 +91,7 @@ async def apply(store: StateStore, actor: str, repair: Repair, schema: Schema | 
 
 
 async def _prepare(
-    store: StateStore, actor: str, repair: Repair, schema: Schema | None, fence: int | None
+    store: StateStore, actor: str, repair: Repair, schema: ActorSchema | None, fence: int | None
 ) -> tuple[Write, tuple[str, ...]]:
     """Return the write of a repair, and the parts that it discards."""
     record = await store.load(actor)
@@ -113,7 +115,7 @@ async def _prepare(
     return write, tuple(unreadable)
 
 
-def _changed(parts: Parts, repair: Repair, schema: Schema | None, actor: str) -> Parts:
+def _changed(parts: Parts, repair: Repair, schema: ActorSchema | None, actor: str) -> Parts:
     """Return the parts after a repair. Of the unreadable ones, only those remain that it was not meant to remove."""
     state, reminders, _, unreadable = parts
     if repair.action == "put":
@@ -135,7 +137,7 @@ def _changed(parts: Parts, repair: Repair, schema: Schema | None, actor: str) ->
     return parts._replace(state=state, reminders=reminders, unreadable=lost)
 
 
-def _new_state(repair: Repair, schema: Schema | None, stored: Any, actor: str) -> dict[str, Any]:
+def _new_state(repair: Repair, schema: ActorSchema | None, stored: Any, actor: str) -> dict[str, Any]:
     """Return the fields of a record for the validated state of a put."""
     if schema is None or not schema.stateful:
         reason = "no node hosts its type as an Actor with state, so the new state cannot be validated"

@@ -24,7 +24,7 @@ from orbit_net.model import Failure, InvocationValue
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.mailbox import Turn
     from orbit_net.model import AddressableReference, InvocationResult
 
@@ -50,7 +50,7 @@ def admit(turn: Turn, activation: Activation, *, is_late: bool) -> Turn | None:
     return turn
 
 
-async def run(host: Host, schema: Schema, activation: Activation) -> Failure:
+async def run(host: Host, schema: ActorSchema, activation: Activation) -> Failure:
     """Apply the queued repairs, and leave all other turns to the next activation. No turn gets the result."""
     turns = activation.mailbox.turns
     while not activation.is_lost() and (turn := next((one for one in turns if one.invocation.method == REPAIR), None)):
@@ -70,7 +70,7 @@ async def run(host: Host, schema: Schema, activation: Activation) -> Failure:
     return Failure("the actor was repaired")
 
 
-async def _apply(host: Host, schema: Schema, activation: Activation, arguments: str) -> InvocationResult:
+async def _apply(host: Host, schema: ActorSchema, activation: Activation, arguments: str) -> InvocationResult:
     try:
         repair = _read_repair(read_json(arguments))
     except ValueError as error:

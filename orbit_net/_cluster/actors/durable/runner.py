@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.document import Document
     from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.durable.reminders import Reminder
-    from orbit_net._cluster.actors.durable.schema import MethodSchema, Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema, MethodSchema
     from orbit_net.model import InvocationResult
 
 _log: Final = logging.getLogger("orbit_net.messaging")
@@ -79,7 +79,7 @@ class DurableRunner:
         "timers",
     )
 
-    def __init__(self, host: Host, schema: Schema, activation: Activation) -> None:
+    def __init__(self, host: Host, schema: ActorSchema, activation: Activation) -> None:
         self.host = host
         self.schema = schema
         self.reference = activation.reference

@@ -124,7 +124,7 @@ class MethodSchema:
         }
 
 
-class Schema:
+class ActorSchema:
     """The state and methods of one class. Raises :class:`ConfigurationError` for an unsupported state type."""
 
     def __init__(self, actor_class: Any) -> None:
@@ -146,9 +146,9 @@ class Schema:
             raise ConfigurationError(f"the state of {name} needs a default for each field: {error}") from None
 
     @classmethod
-    def of(cls, actor_class: type) -> Schema:
+    def of(cls, actor_class: type) -> ActorSchema:
         """Return the schema of a class, which is cached on the class."""
-        schema: Schema | None = vars(actor_class).get(_CACHED)
+        schema: ActorSchema | None = vars(actor_class).get(_CACHED)
         if schema is None:
             schema = cls(actor_class)
             setattr(actor_class, _CACHED, schema)

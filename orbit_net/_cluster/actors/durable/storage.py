@@ -27,7 +27,7 @@ from orbit_net.model import Failure
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.document import Document
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net._cluster.state.store import Record
     from orbit_net.directory import ActorClaim
@@ -56,7 +56,9 @@ class Storage:
         "trusted",
     )
 
-    def __init__(self, host: Host, schema: Schema, reference: AddressableReference, claim: ActorClaim | None) -> None:
+    def __init__(
+        self, host: Host, schema: ActorSchema, reference: AddressableReference, claim: ActorClaim | None
+    ) -> None:
         self._host = host
         self._schema = schema
         self._reference = reference

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.chain import WaitingTurn
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import MethodSchema, Schema
+    from orbit_net._cluster.actors.durable.schema import ActorSchema, MethodSchema
     from orbit_net._cluster.actors.durable.timers import ActorTimers
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net.directory import ActorClaim
@@ -41,7 +41,7 @@ class Owner(Protocol):
 
     reference: AddressableReference
     host: Host
-    schema: Schema
+    schema: ActorSchema
     timers: ActorTimers
 
     def deactivate(self) -> None:

@@ -28,7 +28,7 @@ from orbit_net._cluster.wal.directory import LogDirectory
 from orbit_net._cluster.wal.files import CustomSyncFiles
 from orbit_net._cluster.wal.folders import RAFT, check_folder, decoding
 from orbit_net._cluster.wal.migration import Migration, warn_of_unused
-from orbit_net.errors import ConfigurationError, StorageDamaged, StorageError
+from orbit_net.errors import ConfigurationError, StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -53,7 +53,7 @@ _MIGRATED_BATCH: Final = 256
 class DurableStorage:
     """Raft storage in a write-ahead log on disk.
 
-    Acknowledged data is recovered completely, or :meth:`load` raises :class:`StorageDamaged` with a remedy. After the
+    Acknowledged data is recovered completely, or :meth:`load` raises :class:`StorageCorrupted` with a remedy. After the
     first disk error every call raises :class:`StorageError`, because the disk contents are unknown after a failed sync.
 
     The first :meth:`load` migrates a directory in the first release's storage format (format 1) and keeps its files in
@@ -111,7 +111,7 @@ class DurableStorage:
                 return self._load()
         except StorageError as error:
             self.close()
-            if not (self._replace_damaged and isinstance(error, StorageDamaged)):
+            if not (self._replace_damaged and isinstance(error, StorageCorrupted)):
                 raise
             return self._replace_damaged_log(error)
 
@@ -147,7 +147,7 @@ class DurableStorage:
         for start in range(0, len(old.entries), _MIGRATED_BATCH):
             self.persist(None, None, old.entries[start : start + _MIGRATED_BATCH])
 
-    def _replace_damaged_log(self, damage: StorageDamaged) -> Recovered:
+    def _replace_damaged_log(self, damage: StorageCorrupted) -> Recovered:
         path = self._log.path / self._log.set_aside()
         text = "%s. This node will catch up from the others; its old files, %s*, can be deleted"
         _logger.warning(text, damage.__cause__, path)

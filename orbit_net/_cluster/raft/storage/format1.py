@@ -18,7 +18,7 @@ from orbit_net._cluster.raft.storage.encoding import decode_entries, decode_memb
 from orbit_net._cluster.raft.storage.memory import Recovered
 from orbit_net._cluster.wal.directory import NUMBERED, LogDirectory
 from orbit_net._cluster.wal.folders import RAFT, decoding, names_in
-from orbit_net.errors import DecodeError, StorageDamaged, StorageError
+from orbit_net.errors import DecodeError, StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -149,8 +149,8 @@ def _check_command(entry: Entry, folder: Path) -> None:
         ) from error
 
 
-def _damaged(path: Path, reason: str) -> StorageDamaged:
-    return StorageDamaged(
+def _damaged(path: Path, reason: str) -> StorageCorrupted:
+    return StorageCorrupted(
         f"cannot migrate {path} from format 1, it is damaged: {reason}. Nothing was changed. If the other nodes have "
         "the data, move the directory away and start this node with an empty one"
     )

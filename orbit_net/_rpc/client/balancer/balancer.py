@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from orbit_net._base.aio.timer import PeriodicAlarm
+from orbit_net._base.aio.alarm import PeriodicAlarm
 from orbit_net._rpc.client.balancer.backend import Backends
 from orbit_net._rpc.client.balancer.config import OutlierDetection, PickFirst, picking_policy
 from orbit_net._rpc.client.balancer.policies.registry import policy_for

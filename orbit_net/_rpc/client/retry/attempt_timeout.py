@@ -17,7 +17,7 @@ from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.lifecycle import Call
-    from orbit_net._rpc.client.retry.call_stream import CallStream
+    from orbit_net._rpc.client.retry.call_stream import AttemptStream
     from orbit_net._rpc.transport.stream import Failure
     from orbit_net._rpc.transport.timers import Timer, Timers
 
@@ -44,7 +44,7 @@ def error_by(failure: Failure, cause: BaseException | None, deadline: float | No
     return error
 
 
-def final_status(stream: CallStream | None, failure: Failure | None, deadline: float | None) -> Status | None:
+def final_status(stream: AttemptStream | None, failure: Failure | None, deadline: float | None) -> Status | None:
     """Return the status of a call from its ``failure`` or its last ``stream``; None if it has not ended."""
     failure = failure or (None if stream is None else stream.failure)
     if failure is not None:

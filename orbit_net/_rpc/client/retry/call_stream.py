@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.stream import Failure, StreamMeter
 
 
-class CallStream(Protocol):
+class AttemptStream(Protocol):
     """The stream of a call: an :class:`orbit_net.net.Stream`, or a :class:`FanoutStream` over hedged attempts.
 
     After any operation that returns no message, the call rereads its stream, which may have been replaced.

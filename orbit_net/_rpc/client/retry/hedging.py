@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.config.retry_policy import HedgingPolicy
     from orbit_net._rpc.client.lifecycle import Call
     from orbit_net._rpc.client.retry.budget import ChannelRetries, Throttle
-    from orbit_net._rpc.client.retry.call_stream import CallStream
+    from orbit_net._rpc.client.retry.call_stream import AttemptStream
     from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.header_block import Field
@@ -563,7 +563,7 @@ class HedgedCall:
     # --- the choice ------------------------------------------------------------------------------
 
     @property
-    def stream(self) -> CallStream | None:
+    def stream(self) -> AttemptStream | None:
         """The stream of the call."""
         return self._call.stream
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from orbit_net._rpc.codec.descriptor import HttpRule
-    from orbit_net._rpc.server.web.schema import Field, Method, Schema
+    from orbit_net._rpc.server.web.schema import ApiSchema, Field, Method
 
 WILDCARDS: Final = ("*", "**")
 
@@ -73,7 +73,7 @@ class Binding:
 
 
 def bindings_of(
-    schema: Schema, methods: Iterable[Method], known: Sequence[Binding] = ()
+    schema: ApiSchema, methods: Iterable[Method], known: Sequence[Binding] = ()
 ) -> tuple[list[Binding], list[str]]:
     """Return the ``known`` routes followed by those of ``methods``, and an error message for each invalid annotation.
 
@@ -102,7 +102,7 @@ def _route(rule: HttpRule) -> tuple[str, str]:
     return next(((name, path) for name, path in routes.items() if path), ("", ""))
 
 
-def _binding(schema: Schema, method: Method, rule: HttpRule) -> Binding:
+def _binding(schema: ApiSchema, method: Method, rule: HttpRule) -> Binding:
     http_method, template = _route(rule)
     if not _HTTP_METHOD.fullmatch(http_method):
         raise ValueError("the rule has no HTTP method")
@@ -142,7 +142,7 @@ def _binding(schema: Schema, method: Method, rule: HttpRule) -> Binding:
     )
 
 
-def _top_level(schema: Schema, message: str, option: str, name: str) -> Field | None:
+def _top_level(schema: ApiSchema, message: str, option: str, name: str) -> Field | None:
     if name in ("", "*"):
         return None
     fields = schema.resolve(message, name)

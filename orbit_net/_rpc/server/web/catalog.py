@@ -9,7 +9,7 @@ from orbit_net._rpc.codec.descriptor import MethodOptions
 from orbit_net._rpc.server.descriptors import described_files
 from orbit_net._rpc.server.web.bindings import bindings_of
 from orbit_net._rpc.server.web.json_codec import dump_json, has_json
-from orbit_net._rpc.server.web.schema import Method, Schema
+from orbit_net._rpc.server.web.schema import ApiSchema, Method
 from orbit_net._rpc.server.web.settings import is_closed
 from orbit_net.errors import DecodeError
 
@@ -36,7 +36,7 @@ class Catalog:
     """
 
     def __init__(self, settings: WebSettings, services: Sequence[Any], *, json: bool) -> None:
-        self.schema = Schema()
+        self.schema = ApiSchema()
         self._settings = settings
         self._services = services
         self._json = json

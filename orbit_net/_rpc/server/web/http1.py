@@ -47,7 +47,10 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.net")
 
 _MAX_IDLE: Final = 120.0
-"""Seconds between requests, unless ``LifeSettings.max_idle`` is set. HTTP/1.1 has no ping to detect a dead peer."""
+"""Seconds between requests, unless ``ConnectionAgeSettings.max_idle`` is set.
+
+HTTP/1.1 has no ping to detect a dead peer.
+"""
 _MAX_DISCARD: Final = 262_144
 """Bytes of an unread body that are discarded to keep the connection. With more, it is closed."""
 _FLUSH: Final = 5.0
@@ -529,9 +532,9 @@ class Http1Connection:
             return
         if now >= min(self._first_due, self._read_due) and not self._writing:
             if exchange is not None and not exchange.released:
-                self._reject(408, f"the request body stalled for {patience.stall:g} s (PatienceSettings.stall)")
+                self._reject(408, f"the request body stalled for {patience.stall:g} s (PeerTimeoutSettings.stall)")
             elif exchange is None and self._unparsed:
-                self._reject(408, "the request headers did not arrive in time (PatienceSettings)")
+                self._reject(408, "the request headers did not arrive in time (PeerTimeoutSettings)")
             else:
                 self.finish()
         if (retirement := self._age.act(now, None)) is not None:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from orbit_net._rpc.server.web.bindings import Binding
-    from orbit_net._rpc.server.web.schema import Field, Method, Schema
+    from orbit_net._rpc.server.web.schema import ApiSchema, Field, Method
 
     Json = dict[str, Any]
 
@@ -64,7 +64,7 @@ _ERROR: Final[Json] = {
 }
 
 
-def document(schema: Schema, methods: Sequence[Method], bindings: Iterable[Binding]) -> Json:
+def document(schema: ApiSchema, methods: Sequence[Method], bindings: Iterable[Binding]) -> Json:
     """Return the document of the unary ``methods``: their Connect routes, and those among ``bindings``."""
     unary = [method for method in methods if not (method.client_streaming or method.server_streaming)]
     services = list(dict.fromkeys(map(_service, unary)))
@@ -87,7 +87,7 @@ def document(schema: Schema, methods: Sequence[Method], bindings: Iterable[Bindi
 
 
 class _Writer:
-    def __init__(self, schema: Schema) -> None:
+    def __init__(self, schema: ApiSchema) -> None:
         self.paths: dict[str, Json] = {}
         self._schema = schema
         self._referenced: set[str] = set()

@@ -87,7 +87,7 @@ class Method:
         return self.options.idempotency_level == NO_SIDE_EFFECTS
 
 
-class Schema:
+class ApiSchema:
     """Messages, enums and the comments of declarations, each by full name."""
 
     def __init__(self) -> None:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.server.web.bindings import Binding
     from orbit_net._rpc.server.web.json_codec import JsonCodec
-    from orbit_net._rpc.server.web.schema import Field, Schema
+    from orbit_net._rpc.server.web.schema import ApiSchema, Field
 
 _ESCAPED_SLASH: Final = re.compile(r"%(?=2[Ff])")
 _BOOLEANS: Final = {"true": True, "false": False}
@@ -35,7 +35,7 @@ class RestCodec:
     __content_subtype__ = "json"
 
     def __init__(
-        self, json: JsonCodec, schema: Schema, binding: Binding, captured: Sequence[str], query: bytes
+        self, json: JsonCodec, schema: ApiSchema, binding: Binding, captured: Sequence[str], query: bytes
     ) -> None:
         self._json = json
         self._schema = schema

@@ -1,15 +1,15 @@
 """The command ``orbit-net bench``, which load-tests a gRPC method."""
 
-from __future__ import annotations
-
 import json as json_format
 import sys
 import time
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from pathlib import Path
+from typing import Annotated, Any, Final
 
 import anyio
 import typer
@@ -22,21 +22,16 @@ from orbit_net._tools.cli.bench.report import BenchmarkReport
 from orbit_net._tools.cli.bench.summary import bar, summary_lines
 from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
 from orbit_net._tools.cli.encoding import is_unicode_output
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.figures import count, latency, rate
 from orbit_net._tools.cli.option import option
+from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net._tools.cli.requests import requests_in
 from orbit_net._tools.cli.schema import DescribedMethod, SchemaOptions, find_method, open_schema
 from orbit_net._tools.cli.schema.message_formats import JsonFormat
 from orbit_net._tools.cli.signals import stopping
 from orbit_net.benchmark import LoadSettings, RepeatedCall, Run, StreamLimits
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
-    from pathlib import Path
-
-    from orbit_net._tools.cli.parameters import Json, Target
-    from orbit_net.client import Channel
+from orbit_net.client import Channel
 
 _INTERVAL: Final = 0.25
 """Seconds between updates; each takes CPU time from the benchmark."""
@@ -124,7 +119,7 @@ async def _measure(
 ) -> BenchmarkReport:
     load, limits = options.load(), options.limits()
     if not 1 <= options.connections <= load.concurrency:
-        raise Failure(f"--connections is {options.connections}; it must be from 1 to {load.concurrency} (-c)", 2)
+        raise CommandError(f"--connections is {options.connections}; it must be from 1 to {load.concurrency} (-c)", 2)
     async with AsyncExitStack() as stack:
         channels = [open_channel(target, connection, codec=WireCodec()) for _ in range(options.connections)]
         for channel in channels:
@@ -196,7 +191,7 @@ def _write(report: BenchmarkReport, output: Path) -> None:
     try:
         output.write_text(f"{_text(report, form)}\n", encoding="utf-8")
     except OSError as error:
-        raise Failure(f"{output} cannot be written: {error.strerror}") from error
+        raise CommandError(f"{output} cannot be written: {error.strerror}") from error
 
 
 def progress_line(run: Run) -> Text:

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.encoding import readable
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema.schema import nearest
 from orbit_net.errors import RpcError
 
@@ -43,7 +43,7 @@ class MessageFormat(Protocol):
         """Return a splitter of text into documents, like :class:`JsonDocuments`."""
 
     async def read(self, document: Document, kind: Any) -> Any:
-        """Parse a document as a message of the class ``kind``. Raises :class:`Failure` with the position."""
+        """Parse a document as a message of the class ``kind``. Raises :class:`CommandError` with the position."""
 
     async def write(self, message: Any) -> str:
         """Return the text of a message."""
@@ -71,7 +71,7 @@ class JsonFormat:
         for name in dict.fromkeys(_TYPE.findall(document.text)):
             try:
                 await self._schema.message_class(name)
-            except Failure as failure:
+            except CommandError as failure:
                 missing[name] = failure
         message = kind()
         try:
@@ -81,7 +81,7 @@ class JsonFormat:
             raise missing.get(unknown[1] if unknown else "") or self._failure(error, document) from error
         return message
 
-    def _failure(self, error: Exception, document: Document) -> Failure:
+    def _failure(self, error: Exception, document: Document) -> CommandError:
         if isinstance(error.__context__, JSONDecodeError):
             return _failure_at(document, error.__context__.pos, f"invalid JSON: {error.__context__.msg}")
         text = str(error)
@@ -110,7 +110,7 @@ class JsonFormat:
         # For example a time beyond the year 9999, or deep messages within Anys.
         except (json_format.SerializeToJsonError, ValueError, TypeError, RecursionError) as error:
             text = f"cannot print this {message.DESCRIPTOR.full_name} as JSON; try --format text: {error}"
-            raise Failure(text) from error
+            raise CommandError(text) from error
         return text
 
 
@@ -141,7 +141,9 @@ class TextFormat:
         try:
             text_format.Parse(document.text, message, descriptor_pool=self._schema.pool)
         except (text_format.ParseError, RecursionError) as error:
-            raise Failure(f"the request is not a valid {kind.DESCRIPTOR.full_name} in text format: {error}") from error
+            raise CommandError(
+                f"the request is not a valid {kind.DESCRIPTOR.full_name} in text format: {error}"
+            ) from error
         return message
 
     async def write(self, message: Any) -> str:
@@ -150,13 +152,13 @@ class TextFormat:
         try:
             text: str = text_format.MessageToString(message, descriptor_pool=self._schema.pool)
         except RecursionError:
-            raise Failure(f"this {message.DESCRIPTOR.full_name} is nested too deeply to be shown") from None
+            raise CommandError(f"this {message.DESCRIPTOR.full_name} is nested too deeply to be shown") from None
         return printable(text, "\n").removesuffix("\n")
 
 
-def _failure_at(document: Document, at: int, text: str) -> Failure:
+def _failure_at(document: Document, at: int, text: str) -> CommandError:
     line, column = document.place(at)
-    return Failure(f"the request, line {line}, column {column}: {text}")
+    return CommandError(f"the request, line {line}, column {column}: {text}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,13 +242,13 @@ async def reveal(schema: Schema, message: Any, depth: int = 0) -> None:
     """
     for value in _values_in(message):
         if depth >= _MAX_DEPTH:
-            raise Failure(f"the message has Any values nested more than {_MAX_DEPTH} deep")
+            raise CommandError(f"the message has Any values nested more than {_MAX_DEPTH} deep")
         name = value.type_url.rpartition("/")[2]
         if not name:
             continue
         try:
             kind = None if await schema.find(name) is None else await schema.message_class(name)
-        except (Failure, RpcError):  # the call's deadline may have expired already
+        except (CommandError, RpcError):  # the call's deadline may have expired already
             kind = None
         if kind is None:
             await _replace(schema, value, name)
@@ -292,9 +294,9 @@ def _values_in(message: Any) -> Iterator[Any]:
 
 
 def parsed(kind: Any, data: bytes) -> Any:
-    """Parse ``data`` as a message of the class ``kind``. Raises :class:`Failure`."""
+    """Parse ``data`` as a message of the class ``kind``. Raises :class:`CommandError`."""
     try:
         return kind.FromString(data)
     except DecodeError:
         text = f"the server sent {len(data)} bytes that are not a valid {kind.DESCRIPTOR.full_name}"
-        raise Failure(f"{text}: check that the descriptors match the server's") from None
+        raise CommandError(f"{text}: check that the descriptors match the server's") from None

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from grpclib.const import Cardinality
 
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema.message_formats import parsed
 from orbit_net._tools.cli.schema.proto_text import proto_text
 from orbit_net._tools.cli.schema.schema import nearest
@@ -35,26 +35,26 @@ class DescribedMethod:
         return f"/{service}/{name}"
 
     def reply(self, data: bytes) -> Any:
-        """Parse a response. Raises :class:`Failure` if it is invalid."""
+        """Parse a response. Raises :class:`CommandError` if it is invalid."""
         return parsed(self.reply_type, data)
 
 
 async def find_method(schema: Schema, given: str) -> DescribedMethod:
     """Return the method ``package.Service/Method`` (or ``package.Service.Method``).
 
-    Raises :class:`Failure`, with the closest name, if it does not exist.
+    Raises :class:`CommandError`, with the closest name, if it does not exist.
     """
     service, slash, name = given.strip("/").rpartition("/")
     if not slash:
         service, _, name = given.rpartition(".")
     if not service or not name:
-        raise Failure(f"invalid method {given!r}: expected package.Service/Method")
+        raise CommandError(f"invalid method {given!r}: expected package.Service/Method")
     found = await schema.require(service)
     if found.kind != "a service":
-        raise Failure(f"{service} is {found.kind}, not a service")
+        raise CommandError(f"{service} is {found.kind}, not a service")
     symbol = await schema.find(f"{service}.{name}")
     if symbol is None:
-        raise Failure(f"{service} has no method {name}{nearest(name, [each.name for each in found.proto.method])}")
+        raise CommandError(f"{service} has no method {name}{nearest(name, [each.name for each in found.proto.method])}")
     streams = symbol.proto.client_streaming, symbol.proto.server_streaming
     return DescribedMethod(
         symbol.name,

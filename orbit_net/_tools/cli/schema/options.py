@@ -1,23 +1,17 @@
 """The command-line options that choose where protobuf descriptors come from: files or server reflection."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet  # type: ignore[import-untyped]
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
 from orbit_net._tools.cli.schema.schema import Schema
 from orbit_net._tools.cli.schema.symbols import symbols_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from pathlib import Path
-
-    from orbit_net.client import CallOptions, Channel
+from orbit_net.client import CallOptions, Channel
 
 __all__ = ["DescriptorFiles", "read_protos", "read_protosets"]
 
@@ -40,16 +34,16 @@ class SchemaOptions:
 def open_schema(options: SchemaOptions, channel: Channel | None, calls: CallOptions) -> Schema:
     """Return the schema from the files in ``options``, or else from reflection on ``channel`` with ``calls``.
 
-    Raises :class:`Failure` or CompileError for unusable files, and :class:`Failure` if there is no source.
+    Raises :class:`CommandError` or CompileError for unusable files, and :class:`CommandError` if there is no source.
     """
     if options.protoset and options.proto:
-        raise Failure("--proto and --protoset exclude each other", 2)
+        raise CommandError("--proto and --protoset exclude each other", 2)
     if options.protoset:
         return Schema(DescriptorFiles(read_protosets(options.protoset)))
     if options.proto:
         return Schema(DescriptorFiles(read_protos(options.proto, options.import_path or ())))
     if channel is None:
-        raise Failure("specify a server, or files with --proto or --protoset", 2)
+        raise CommandError("specify a server, or files with --proto or --protoset", 2)
     from orbit_net._tools.cli.schema.reflection import ReflectionSource  # noqa: PLC0415 - not needed with files
 
     return Schema(ReflectionSource(channel, calls))
@@ -85,9 +79,9 @@ def read_protosets(paths: Iterable[Path]) -> Iterable[bytes]:
         try:
             files = FileDescriptorSet.FromString(path.read_bytes()).file
         except OSError as error:
-            raise Failure(f"--protoset {path}: {error.strerror}") from error
+            raise CommandError(f"--protoset {path}: {error.strerror}") from error
         except DecodeError:
-            raise Failure(
+            raise CommandError(
                 f"--protoset {path} is not a descriptor set; create one with protoc --descriptor_set_out"
             ) from None
         for file in files:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net.errors import RpcError
 from orbit_net.proto.grpc.reflection import v1, v1alpha
 from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionStub
@@ -46,7 +46,7 @@ class ReflectionSource:
         answer = await self._answer(question)
         failure = answer.error_response
         if failure is not None and failure.error_code != Status.NOT_FOUND.value:
-            raise Failure(f"server reflection failed: {failure.error_message}")
+            raise CommandError(f"server reflection failed: {failure.error_message}")
         return None if failure is not None else answer
 
     async def _answer(self, question: dict[str, str]) -> Any:
@@ -60,6 +60,6 @@ class ReflectionSource:
                 raise
             if len(self._stubs) == 1:
                 text = "the server does not support reflection: pass --proto or --protoset"
-                raise Failure(text) from error
+                raise CommandError(text) from error
         del self._stubs[0]
         return await self._answer(question)

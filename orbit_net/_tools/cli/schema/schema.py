@@ -11,7 +11,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto  # type: ignore[i
 from google.protobuf.descriptor_pool import DescriptorPool  # type: ignore[import-untyped]
 from google.protobuf.message_factory import GetMessageClass  # type: ignore[import-untyped]
 
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema.symbols import Symbol, symbols_of
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ _HOMES: Final = {
 
 
 class DescriptorSource(Protocol):
-    """Provides serialized FileDescriptorProtos. Raises :class:`Failure` if a lookup fails."""
+    """Provides serialized FileDescriptorProtos. Raises :class:`CommandError` if a lookup fails."""
 
     async def services(self) -> Sequence[str]:
         """Return the full names of the services."""
@@ -74,13 +74,13 @@ class Schema:
             outer = outer.rpartition(".")[0]
 
     async def require(self, name: str) -> Symbol:
-        """Return the declaration with a full name. Raises :class:`Failure`, with the closest name."""
+        """Return the declaration with a full name. Raises :class:`CommandError`, with the closest name."""
         found = await self.find(name)
         if found is None:
             services = await self.services()
             for service in services:
                 await self.find(service)
-            raise Failure(f"there is no symbol {name}{nearest(name, [*services, *self._symbols])}")
+            raise CommandError(f"there is no symbol {name}{nearest(name, [*services, *self._symbols])}")
         return found
 
     async def with_options(self, symbol: Symbol) -> Symbol:
@@ -88,7 +88,7 @@ class Schema:
 
         They are visible only if the descriptor is parsed again with the extensions that its file imports.
         """
-        with suppress(Failure, KeyError):  # without them, all the rest can still be shown
+        with suppress(CommandError, KeyError):  # without them, all the rest can still be shown
             await self._pool(symbol.file)
             kind = GetMessageClass(self.pool.FindMessageTypeByName("google.protobuf.FileDescriptorProto"))
             for found in symbols_of(kind.FromString(symbol.file.SerializeToString())):
@@ -97,10 +97,10 @@ class Schema:
         return symbol
 
     async def message_class(self, name: str) -> Any:
-        """Return the class of a message; raises :class:`Failure` if there is none, or what it needs is missing."""
+        """Return the class of a message; raises :class:`CommandError` if there is none, or what it needs is missing."""
         symbol = await self.require(name.removeprefix("."))
         if symbol.kind != "a message":
-            raise Failure(f"{symbol.name} is {symbol.kind}, not a message")
+            raise CommandError(f"{symbol.name} is {symbol.kind}, not a message")
         await self._pool(symbol.file)
         return GetMessageClass(self.pool.FindMessageTypeByName(symbol.name))
 
@@ -130,7 +130,7 @@ class Schema:
             self.pool.FindFileByName(file.name)
         except (KeyError, TypeError) as error:
             self._pooled.discard(file.name)
-            raise Failure(f"the descriptors of {file.name} cannot be used: {error}") from error
+            raise CommandError(f"the descriptors of {file.name} cannot be used: {error}") from error
 
     async def _file_called(self, name: str) -> Any:
         if name not in self._files:

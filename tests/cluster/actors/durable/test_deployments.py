@@ -10,7 +10,7 @@ import betterproto2
 import pytest
 
 from orbit_net._cluster.actors.durable.header import Header
-from orbit_net._cluster.actors.durable.schema import Schema
+from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from orbit_net.proto.orbit.shared import KeyProto
@@ -382,7 +382,7 @@ async def test_result_keeps_its_class_between_versions_and_in_a_receipt(actor_cl
 
 
 def test_result_that_a_proxy_of_0_2_would_misread_is_rejected():
-    method, old_proxy = Schema.of(echoing(Charge | Refund)).method("echo"), Header("slot", 1)
+    method, old_proxy = ActorSchema.of(echoing(Charge | Refund)).method("echo"), Header("slot", 1)
     assert method.result_text([Charge(1)], old_proxy) == '[{"amount":1}]'
     assert method.result_text([Refund(2, "")], Header()) == '[{"amount":2,"reason":""}]'
     with pytest.raises(ValueError, match="would be read as another member"):

@@ -8,7 +8,7 @@ from anyio.streams.tls import TLSAttribute
 
 from orbit_net._rpc.server.web.http1 import _field_lines
 from orbit_net.errors import LocalProtocolError
-from orbit_net.server import ConnectionLimits, LifeSettings, Server, ServerSettings
+from orbit_net.server import ConnectionAgeSettings, ConnectionLimits, Server, ServerSettings
 from orbit_net.testing import virtual_time
 from support.patience import HANG
 from support.rawpeer import message
@@ -150,8 +150,8 @@ async def test_the_body_of_a_rejected_request_is_never_taken_for_a_request():
         (WHOLE[:-1], {}, 60, [504]),
         (WHOLE.replace(b"Write", b"Wrong")[:-1], {}, 10, [404]),
         (WHOLE, {}, 120, [200]),
-        (WHOLE, {"life": LifeSettings(max_idle=3)}, 3, [200]),
-        (WHOLE, {"life": LifeSettings(max_age=30)}, 30, [200]),
+        (WHOLE, {"life": ConnectionAgeSettings(max_idle=3)}, 3, [200]),
+        (WHOLE, {"life": ConnectionAgeSettings(max_age=30)}, 30, [200]),
     ],
     ids=["silent", "head", "second head", "body", "unread body", "idle", "max_idle", "max_age"],
 )

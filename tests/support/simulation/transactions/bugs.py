@@ -6,7 +6,7 @@ from orbit_net._cluster.transactions import batch_service as exchange_service
 from orbit_net._cluster.transactions import service
 from orbit_net._cluster.transactions.batch_client import NodeMessage, PostedBroadcast
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
-from orbit_net._cluster.transactions.coordinator import Waiter
+from orbit_net._cluster.transactions.coordinator import OutcomeWaiter
 from orbit_net._cluster.transactions.core import participant
 from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
@@ -189,7 +189,7 @@ BUGS = {
         "reading(str(uuid4()), actor)",
         seed=3,
     ),
-    "an abort is a success for the owner": Bug(Waiter, "result", "if not state.kind.commits:", "if False:"),
+    "an abort is a success for the owner": Bug(OutcomeWaiter, "result", "if not state.kind.commits:", "if False:"),
     # --- logs
     "records are not synced": Bug(Segment, "append", "self._file.sync()", "pass"),
     "a checkpoint lacks the votes": Bug(MemoryVoteLog, "load", "tuple(self._votes.values())", "()"),

@@ -10,7 +10,7 @@ import anyio
 
 from orbit_net._cluster.transactions.authorization import TransactionGate
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
-from orbit_net.errors import StorageDamaged
+from orbit_net.errors import StorageCorrupted
 from orbit_net.model import NodeId
 from orbit_net.transactions import (
     DiskLog,
@@ -129,7 +129,7 @@ class Member:
 
         Return whether it was that.
         """
-        if self.rotten is None or not isinstance(error, StorageDamaged):
+        if self.rotten is None or not isinstance(error, StorageCorrupted):
             return False
         path, bit = self.rotten
         self.rotten = None

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 
-class Timer:
+class Alarm:
     """Calls ``act()`` at the event loop time that ``due()`` returns (None for never). Neither may block."""
 
     def __init__(self, due: Callable[[], float | None], act: Callable[[], None]) -> None:
@@ -49,7 +49,7 @@ class Timer:
             self._wake_at = -math.inf
 
 
-class PeriodicAlarm(Timer):
+class PeriodicAlarm(Alarm):
     """Calls functions periodically with the current time. ``periods()`` maps each to its period in seconds."""
 
     def __init__(self, periods: Callable[[], Mapping[Callable[[float], None], float]]) -> None:
