@@ -136,7 +136,7 @@ class Call:
         self._retry_policy = retry
         self._watcher = watcher
         if attempt_timeout is not None:
-            self._attempt_timeout = AttemptTimeout(attempt_timeout, context.timers, self)
+            self._attempt_timeout = AttemptTimeout(attempt_timeout, context.timers, self.attempt_expired)
         self._bind(context, hedged=hedged)
 
     def _bind(self, context: CallContext, *, hedged: bool) -> None:
@@ -235,7 +235,7 @@ class Call:
     def _submit(self) -> None:
         self.state = _PICKING
         if self._attempt_timeout is not None:
-            self._attempt_timeout.start()
+            self._attempt_timeout.start(self.deadline)
         try:
             self._source.submit(self)
         except ConfigurationError:  # the channel is not open: the next operation must raise this too

@@ -106,6 +106,13 @@ class EventDispatcher:
             else:
                 self._rare(event)
 
+    def on_drained(self) -> None:
+        """Wake the senders of the streams whose queues have capacity again."""
+        for stream_id in self._connection.wire.take_drained():
+            stream = self._streams.get(stream_id)
+            if stream is not None:
+                stream.make_room()
+
     def _ended(self, stream: Stream) -> None:
         stream.ended = True
         stream.wake()
@@ -227,9 +234,10 @@ class Connection:
         """The byte stream's anyio attributes, for sockets and TLS."""
         self._streams: dict[int, Stream] = {}
         self.late_answers = LateAnswers(self.wire)
-        self.writer = Writer(self.wire, transport, self._streams)
+        dispatcher = EventDispatcher(self, self._streams, on_request)
+        self.writer = Writer(self.wire, transport, self._streams, dispatcher.on_drained)
         self.wake_writer = self.writer.wake
-        self.dispatch = EventDispatcher(self, self._streams, on_request).dispatch
+        self.dispatch = dispatcher.dispatch
         self._timer_settings = upkeep or _NO_TIMEOUTS
         self._jitter = chance
         self._began = began

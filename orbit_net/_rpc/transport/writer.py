@@ -15,13 +15,12 @@ from orbit_net._base.aio.backend import wakeups
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Sized
 
     from anyio.abc import ByteStream
 
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._rpc.http2 import H2Connection
-    from orbit_net._rpc.transport.stream import Stream
 
 
 _INLINE_STREAMS: Final = 2
@@ -56,6 +55,7 @@ class Writer:
         "_flushed",
         "_idle",
         "_messages",
+        "_on_drained",
         "_part",
         "_rests",
         "_send_now",
@@ -71,7 +71,9 @@ class Writer:
         "writes",
     )
 
-    def __init__(self, wire: H2Connection, transport: ByteStream, streams: Mapping[int, Stream]) -> None:
+    def __init__(
+        self, wire: H2Connection, transport: ByteStream, streams: Sized, on_drained: Callable[[], None]
+    ) -> None:
         self.send_waiters: list[tuple[int, int, anyio.Event]] = []
         self.new_event: Callable[[], Wakeup] = anyio.Event
         """Creates the event that a receiver waits on. Once the writer runs, it is the backend's native one."""
@@ -81,6 +83,7 @@ class Writer:
         self._wire = wire
         self._transport = transport
         self._streams = streams
+        self._on_drained = on_drained
         self._idle: Wakeup | _Rest | None = None
         self._flushed: anyio.Event | None = None
         self.heard = True
@@ -109,6 +112,11 @@ class Writer:
 
     def wake(self) -> None:
         """Write the queued frames inline, or wake the writer task."""
+        # corked                                       wait for uncork()
+        # task idle, few streams, a read since         write inline; wake the task only for a remainder
+        # task idle otherwise                          wake the task, and set the size of a part
+        # task woken but not yet run (_part > 0)       write inline whenever a part is full
+        # task writing                                 nothing: it checks the queue before it sleeps
         if self._corked:
             self._wake_pending = True
             return
@@ -176,7 +184,7 @@ class Writer:
         wire = self._wire
         pieces = wire.pieces_to_send()
         if wire.outbox.drained:
-            self._make_room()
+            self._on_drained()
         if self._flushed is not None:
             self._flushed.set()
         if self.send_waiters:
@@ -191,12 +199,6 @@ class Writer:
                 self._messages = counters.messages_sent
                 counters.sent_at = time()
         return pieces
-
-    def _make_room(self) -> None:
-        for stream_id in self._wire.take_drained():
-            stream = self._streams.get(stream_id)
-            if stream is not None:
-                stream.make_room()
 
     async def flushed(self) -> None:
         """Wait until everything that is queued now was taken for writing, windows permitting."""

@@ -16,7 +16,8 @@ from orbit_net.errors import RpcError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.client.lifecycle import Call
+    from collections.abc import Callable
+
     from orbit_net._rpc.client.retry.call_stream import AttemptStream
     from orbit_net._rpc.transport.stream import Failure
     from orbit_net._rpc.transport.timers import Timer, Timers
@@ -58,20 +59,20 @@ class AttemptTimeout:
     ``deadline`` is that of the latest attempt; None if the call's own deadline is earlier.
     """
 
-    __slots__ = ("_call", "_seconds", "_timer", "_timers", "deadline")
+    __slots__ = ("_on_expiry", "_seconds", "_timer", "_timers", "deadline")
 
-    def __init__(self, seconds: float, timers: Timers, call: Call) -> None:
+    def __init__(self, seconds: float, timers: Timers, on_expiry: Callable[[float], None]) -> None:
         self.deadline: float | None = None
         self._seconds = seconds
         self._timers = timers
-        self._call: Call | None = call
+        self._on_expiry: Callable[[float], None] | None = on_expiry
         self._timer: Timer | None = None
 
-    def start(self) -> None:
-        """Start the timer, unless it is already running."""
-        if self._timer is None and self._call is not None:
+    def start(self, overall: float | None) -> None:
+        """Start the timer, unless it is already running. ``overall`` is the deadline of the call."""
+        if self._timer is None and self._on_expiry is not None:
             # If the call's deadline comes first, its own timer ends the attempt.
-            deadline, overall = self._timers.now() + self._seconds, self._call.deadline
+            deadline = self._timers.now() + self._seconds
             self.deadline = deadline if overall is None or deadline < overall else None
             if self.deadline is not None:
                 self._timer = self._timers.add(deadline, self)
@@ -85,10 +86,10 @@ class AttemptTimeout:
     def close(self) -> None:
         """Stop the timer for good, and break the reference cycle with the call."""
         self.stop()
-        self._call = None
+        self._on_expiry = None
 
     def expire(self) -> None:
         """Abort the attempt. Called by the timer."""
         self._timer = None
-        if self._call is not None:
-            self._call.attempt_expired(self._seconds)
+        if self._on_expiry is not None:
+            self._on_expiry(self._seconds)
