@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net.grpcio import _options, _server_options
+from orbit_net.grpcio import _options, _server_core
 
 pytestmark = pytest.mark.once
 
 PAGE = Path(__file__).parents[2] / "docs" / "migration" / "grpcio.md"
 
 
-@pytest.mark.parametrize(("column", "module"), [(2, _options), (3, _server_options)])
+@pytest.mark.parametrize(("column", "module"), [(2, _options), (3, _server_core)])
 def test_table_has_exactly_the_options_that_the_adapter_reads(column, module):
     table = PAGE.read_text("utf-8").partition("| Option | Channel | Server |\n")[2].partition("\n\n")[0]
     rows = [line.split("|") for line in table.splitlines()]

@@ -135,7 +135,7 @@ def _was_not_applied(error: OrbitError) -> bool:
 
 
 class EtcdBackend:
-    """A :class:`~orbit_net._cluster.state.backend.Backend` that sends each batch as one nested transaction.
+    """A :class:`~orbit_net._cluster.state.backend.StoreBackend` that sends each batch as one nested transaction.
 
     ``new_client`` is awaited on first use, and returns a client that is not open yet.
     """

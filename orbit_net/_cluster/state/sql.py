@@ -151,7 +151,7 @@ def _close_all(sessions: Sequence[Session]) -> None:
 
 
 class SqlBackend:
-    """A :class:`~orbit_net._cluster.state.backend.Backend` that runs each batch as one SQL transaction.
+    """A :class:`~orbit_net._cluster.state.backend.StoreBackend` that runs each batch as one SQL transaction.
 
     Args:
         name: What messages call the database.
