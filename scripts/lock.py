@@ -6,14 +6,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-OTHERS = {
-    "frameworks": "tests/system/frameworks/constraints.txt",
-    "integrations": "tests/interop/constraints.txt",
-    "bench": "scripts/benchmarks/constraints.txt",
-    "docs": "scripts/website/constraints.txt",
-    "release": "scripts/release/constraints.txt",
-}
-"""What only some targets install, each on top of the group dev: the dependency group and its file."""
+GROUPS = ("dev", "integrations", "bench", "docs", "release", "sdks")
 HEAD = "# The versions in .venv, for CPython 3.11, 3.12 and 3.13 alike; each has a pure wheel (`make lock`).\n"
 MARKERS = {
     "grpcio-observability": "; sys_platform == 'linux'",
@@ -46,16 +39,10 @@ def write(path: str, head: str, pins: list[str], wanted: set[str]) -> None:
 
 
 if __name__ == "__main__":
-    # All groups share .venv-full, so they are resolved together: grpcio-observability needs one exact grpcio.
-    pins, pure, dev = newest("dev", *OTHERS), names(newest("pure")), names(newest("dev"))
+    # Resolved together, because grpcio-observability needs one exact grpcio.
+    pins, pure = newest(*GROUPS), names(newest("pure"))
     write("constraints.txt", HEAD, pins, pure)
-    write("tests/constraints.txt", "# What .venv-full adds to constraints.txt (`make lock`).\n", pins, dev - pure)
-    for group, path in OTHERS.items():
-        head = f"# What the dependency group {group} adds to .venv-full (`make lock`).\n"
-        write(path, head, pins, names(newest("dev", group)) - dev)
-    # Resolved apart, because it is an environment of its own. The stand-in wheel provides grpcio there.
-    sdks = newest("sdks")
-    head = "# What .venv-sdks adds to constraints.txt (`make lock`).\n"
-    write("tests/sdks/constraints.txt", head, sdks, names(sdks) - pure - {"grpcio"})
+    head = "# The versions of all other packages in .venv-full and .venv-sdks (`make lock`).\n"
+    write("tests/constraints.txt", head, pins, names(pins) - pure)
     web, head = newest("web", alone=True), "# The versions in .venv-web (`make lock`).\n"
     write("tests/web_clients/constraints.txt", head, web, names(web))

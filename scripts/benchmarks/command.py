@@ -155,7 +155,7 @@ def _parser(tables: Mapping[str, Table]) -> argparse.ArgumentParser:
     add("--calls", type=_positive_int, metavar="N", help="number of calls a measurement, instead of a length")
     add("--workload", action="append", choices=workloads, help="only this one; repeatable")
     add("--peer", action="append", choices=peers, help="only this one; repeatable")
-    add("--pypy", metavar="PATH", help="a PyPy that has what we need (make pypy): measure us there too")
+    add("--pypy", metavar="PATH", help="a PyPy that has what we need (make python-pypy): measure us there too")
     add("--json", action="store_true", help="print the JSON document instead of the table")
     add("--output", type=Path, metavar="DIR", help="where the files go (default docs/bench, complete runs only)")
     return parser

@@ -1,4 +1,4 @@
-"""Builds the Go programs of ``tests/etcd_go`` into ``.venv-go``."""
+"""Builds the Go programs of ``tests/etcd_go`` into ``.tools/go``."""
 
 import os
 import shutil
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 _MODULE = Path(__file__).resolve().parents[1] / "etcd_go"
-_BINARIES = _MODULE.parents[1] / ".venv-go"
+_BINARIES = _MODULE.parents[1] / ".tools/go"
 
 
 @cache

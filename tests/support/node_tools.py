@@ -10,7 +10,7 @@ import pytest
 
 __all__ = ["node_tool"]
 
-_INSTALLED = Path(__file__).parents[2] / ".venv-node" / "node_modules" / ".bin"
+_INSTALLED = Path(__file__).parents[2] / ".tools/node" / "node_modules" / ".bin"
 
 
 def node_tool(name: str) -> str:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["run_in_pyodide"]
 
-_NODE = Path(__file__).parents[2] / ".venv-node"
+_NODE = Path(__file__).parents[2] / ".tools/node"
 
 # It ends at once: timers that were cancelled go on in JavaScript.
 _SCRIPT = """

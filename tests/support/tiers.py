@@ -32,6 +32,7 @@ LOOP = "anyio_backend"
 
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=["quick", "slow"], help="run one tier of the suite (default: both)")
+    parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N of the selected cases")
     parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
 
 
@@ -39,8 +40,18 @@ def pytest_ignore_collect(collection_path, config):
     return (config.getoption("tier") == "quick" and _is_in(collection_path, SLOW_FOLDERS)) or None
 
 
-@pytest.hookimpl(tryfirst=True)  # before -m and -k, which must not change the sample
+@pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config, items):
+    _select_tier(config, items)  # before -m and -k, which must not change the tiers
+    yield
+    step = config.getoption("sample")
+    if step > 1:
+        chosen = set(sorted(items, key=lambda item: _shuffled(item.nodeid))[::step])
+        config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+        items[:] = [item for item in items if item in chosen]
+
+
+def _select_tier(config, items):
     tier = config.getoption("tier")
     if tier is None:
         return

@@ -1,4 +1,4 @@
-"""Many threads at once. With the GIL off (``make freethreaded``) they run in parallel."""
+"""Many threads at once. With the GIL off (``make python-3.14t``) they run in parallel."""
 
 import sys
 import sysconfig

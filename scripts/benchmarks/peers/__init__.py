@@ -21,7 +21,7 @@ class Peer:
 
     `module` is one beside this, or "module:NAME" where that has several runtimes.
 
-    One that is `on_pypy` has all of them there, as `make pypy` installs them.
+    One that is `on_pypy` has all of them there, as `make python-pypy` installs them.
     """
 
     name: str

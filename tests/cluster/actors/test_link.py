@@ -24,7 +24,7 @@ from support.settle import until
 pytestmark = pytest.mark.anyio
 
 INVOCATIONS = int(os.environ.get("TEST_ORBIT_NET_INVOCATIONS", "4000"))
-"""How many the test of random cuts makes; ``make invocations`` makes 100,000."""
+"""How many the test of random cuts makes; ``make slow`` makes 100,000."""
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from .generated import PROTOS
 
 ROOT = Path(__file__).parents[3]
 SCRIPTS = ROOT / "tests" / "interop" / "node"
-MODULES = ROOT / ".venv-node"
+MODULES = ROOT / ".tools/node"
 """Where ``make interop`` installs what ``tests/interop/node/package.json`` names."""
 
 _PATIENCE = 18.0

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Print the path of an interpreter: that of PATH, else Debian's, unpacked into a folder here with its libc.
-#   debian.sh pypy       PyPy for Python 3.11, 7.3.19 or newer; into .pypy
-#   debian.sh cpython    CPython 3.14; into .cpython
+#   debian_python.sh pypy       PyPy for Python 3.11, 7.3.19 or newer; into .tools/pypy
+#   debian_python.sh cpython    CPython 3.14; into .tools/cpython
 # Nothing of the system changes, and nobody has to be root. Exit status 69: there is none to be had.
 set -eu
 
@@ -14,9 +14,9 @@ case ${1:-} in
         program=python3.14 package=python3.14 suite=forky size='17 MB to fetch, 58 MB on disk'
         fits='sys.version_info[:2] == (3, 14) and sys.implementation.name == "cpython"'
         ;;
-    *) echo "usage: debian.sh pypy|cpython" >&2; exit 2 ;;
+    *) echo "usage: debian_python.sh pypy|cpython" >&2; exit 2 ;;
 esac
-folder=$PWD/.$1
+folder=$PWD/.tools/$1
 launcher=$folder/bin/$program
 
 works() {
@@ -72,8 +72,8 @@ for found in "$(command -v $program)" "$launcher"; do
     fi
 done
 grep -qs '^ID=debian' /etc/os-release || unavailable "none on PATH that will do, and this is no Debian to take it from"
-echo "Unpacking $package into .$1, once: $size (make clean removes it)." >&2
-fetch || unavailable "none from the mirror of this machine; .$1/apt/log tells why"
+echo "Unpacking $package into .tools/$1, once: $size (make clean removes it)." >&2
+fetch || unavailable "none from the mirror of this machine; .tools/$1/apt/log tells why"
 write_launcher
 works "$launcher" || unavailable "Debian's does not run here"
 rm -rf "$folder/apt"

@@ -1,0 +1,41 @@
+#!/bin/sh
+# Print the path of a working interpreter. Exit status 69: there is none.
+#   find_python.sh main                python3 if it is CPython 3.11 or newer, else the oldest such version
+#   find_python.sh 3.13 | 3.14t | pypy from PATH or pyenv; otherwise installed into .tools, from conda-forge or Debian
+set -u
+
+# Print the first of the programs that satisfies the Python expression $1, and exit. A pyenv shim may exist and still fail.
+try() {
+    condition=$1
+    shift
+    for program in "$@"; do
+        "$program" -c "import sys, venv, ensurepip; assert sys.implementation.name == 'cpython' and $condition
+print(sys.executable, end='')" 2>/dev/null && exit
+    done
+}
+
+try_version() {
+    try True "python$1" "$(pyenv root 2>/dev/null)/versions/$1".*/bin/python "$PWD/.tools/python$1/bin/python"
+}
+
+case ${1:-} in
+    main)
+        try 'sys.version_info >= (3, 11)' python3 python
+        for version in 3.11 3.12 3.13 3.14; do try_version $version; done
+        echo "found no CPython 3.11 or newer with the venv module" >&2
+        ;;
+    pypy) exec sh scripts/debian_python.sh pypy ;;
+    3.*)
+        try_version "$1"
+        if command -v micromamba >/dev/null; then
+            case $1 in *t) package=python-freethreading=${1%t} ;; *) package=python=$1 ;; esac
+            echo "Installing $package into .tools (once; make clean removes it)." >&2
+            micromamba create -q -y -p "$PWD/.tools/python$1" --override-channels -c conda-forge "$package" >&2
+            try_version "$1"
+        fi
+        [ "$1" != 3.14 ] || exec sh scripts/debian_python.sh cpython
+        echo "python$1 is not on PATH, and could not be installed with micromamba" >&2
+        ;;
+    *) echo "usage: find_python.sh main|pypy|VERSION" >&2; exit 2 ;;
+esac
+exit 69
