@@ -10,7 +10,7 @@ trap 'rm -r "$folder"' EXIT
 export COVERAGE_FILE="$folder/coverage"
 
 for tier in quick slow; do
-    "$bin/pytest" -q "$@" -p support.measured --tier=$tier --ignore=tests/interop -m 'not stress'
+    "$bin/pytest" -q "$@" -p support.coverage_plugin --tier=$tier --ignore=tests/interop -m 'not stress'
     "$bin/coverage" combine -q --append
     echo "branch coverage up to the $tier tier: $("$bin/coverage" report --format=total --precision=1) %"
 done

@@ -10,7 +10,7 @@ import sys
 import pytest
 from hypothesis import settings
 
-from support.chance import SEED, fix_chance
+from support.seeding import SEED, seed_randomness
 
 collect_ignore = ["sdks", "web_clients"]  # each needs its own environment and network namespace: see the Makefile
 pytest_plugins = ["support.skips", "support.tiers"]
@@ -50,10 +50,10 @@ def pytest_collection_finish():
 
 
 @pytest.fixture(autouse=True)
-def fixed_chance(request):
+def seeded_randomness(request):
     """What the library leaves to chance follows from the seed and the name of the test."""
     with pytest.MonkeyPatch.context() as monkeypatch:
-        fix_chance(monkeypatch, request.node.nodeid)
+        seed_randomness(monkeypatch, request.node.nodeid)
         yield
 
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from . import durable, picture, text
+from . import chart, durable, text
 from .codecs import table as codec_table
 from .machine import this_machine, time_of_day
 from .page import PAGE, write_section
@@ -137,7 +137,7 @@ def _write(report: Report, options: argparse.Namespace, *, complete: bool) -> No
     stem = "latest" if report.table.name == "calls" else report.table.name
     (folder / f"{stem}.json").write_text(json.dumps(report.document(), indent=1) + "\n", encoding="utf-8")
     write_section(report.table.name, text.markdown(report), _page(options))
-    (folder / f"{stem}.svg").write_text(picture.svg(report), encoding="utf-8")
+    (folder / f"{stem}.svg").write_text(chart.svg(report), encoding="utf-8")
     _say(f"wrote {stem}.json and {stem}.svg in {folder}, and their section of {_page(options)}")
 
 

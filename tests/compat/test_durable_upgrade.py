@@ -14,8 +14,8 @@ import orbit_net
 from orbit_net._cluster.node.store_record import recorded_identity
 from orbit_net.actors import connect
 from support import upgrade_app
-from support.patience import HANG
 from support.releases import check_out
+from support.timeouts import HANG
 from support.upgrade_app import TEXT, ZONE, Account, Charge, Refund
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]

@@ -21,7 +21,7 @@ from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionStub
 from orbit_net.reflection import Reflection
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -7,6 +7,7 @@ module that has it. ``data/pickles-3c412de.txt`` has an expression and its pickl
 import base64
 import inspect
 import pickle
+import re
 import subprocess
 import sys
 import typing
@@ -126,3 +127,14 @@ def test_annotations_of_public_classes_can_be_evaluated():
 
     assert typing.get_type_hints(AddressableReference)["key"] == Key
     assert typing.get_type_hints(orbit_net.client.BackoffPolicy)["jitter"] is float
+
+
+def test_aliased_classes_show_their_standard_name():
+    page = (HERE.parents[1] / "docs" / "reference" / "compatibility.md").read_text("utf-8")
+    table = page.partition("| Standard name | Original name |")[2].partition("\n\n")[0]
+    rows = [[re.findall(r"`([\w.]+)`", cell) for cell in line.split("|")[1:4]] for line in table.splitlines()[3:]]
+    assert rows
+    for [module], standard, original in rows:
+        for new, old in zip(standard, original, strict=True):
+            if "." not in new:
+                assert getattr(import_module(f"orbit_net.{module}"), old).__name__ == new

@@ -15,8 +15,8 @@ from orbit_net.directory import EtcdClient, EtcdNodeResolver
 from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import PutRequest, RequestOp, TxnRequest
-from support.patience import HANG
 from support.releases import check_out
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 

@@ -27,9 +27,9 @@ from orbit_net.actors import connect
 from orbit_net.errors import InvocationFailed, SaveInDoubt
 from orbit_net.node import NodeConfig, OrbitNode
 from support.etcd_server import free_ports
-from support.patience import HANG
 from support.stored_actors import ACTORS, KEYS, MESSAGE, TEA, VALUE, Proto, Purse, Shelf, Wallet, described
 from support.stored_data import unpack
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 

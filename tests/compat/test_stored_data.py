@@ -40,10 +40,10 @@ from orbit_net.raft import (
 from orbit_net.server import Server
 from orbit_net.transactions import DiskLog, ParticipantConfig, Stored, TransactionConfig, TransactionId, TransactionNode
 from support import bank_node, stored_logs
-from support.patience import HANG
 from support.settle import until
 from support.stored_data import UNSYNCED, contents, read_decisions, read_raft, read_votes, unpack
 from support.stored_logs import ACTORS, IDS, KEYLESS, NODE, TEXT
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -17,7 +17,7 @@ from orbit_net.client import Channel, ConnectionPool
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.testing import ChannelFor
-from support.patience import HANG, until_begun
+from support.timeouts import HANG, until_begun
 
 pytestmark = pytest.mark.anyio
 

@@ -254,3 +254,22 @@ async def test_interrupted_event_skips_later_listeners(plugin):
         events = record(channel, SendRequest)
         await stub.Say(plugin.Note())
     assert events == []
+
+
+async def test_first_listener_reaches_an_open_call_and_runs_before_its_hooks(plugin):
+    async def mark(event):
+        event.message.text += " listener"
+
+    async def hook(message):
+        message.text += " hook"
+        return message
+
+    async with connected(plugin) as (server, channel, stub), stub.Chat.open() as stream:
+        stream.on_receive(hook)
+        await stream.send_message(plugin.Note(text="a"))
+        assert (await stream.recv_message()).text == "a hook"
+        listen(channel, RecvMessage, mark)
+        listen(server, SendMessage, mark)
+        await stream.send_message(plugin.Note(text="b"), end=True)
+        assert (await stream.recv_message()).text == "b listener listener hook"
+        assert (await stub.Say(plugin.Note(text="c"))).text == "c listener listener"  # the hook belongs to its call

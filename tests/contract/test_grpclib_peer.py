@@ -18,7 +18,7 @@ from grpclib.encoding.proto import ProtoStatusDetailsCodec
 from orbit_net.client import Channel
 from orbit_net.server import Server, ServerSettings
 from support.grpclib_peer import grpclib_server, in_thread
-from support.patience import until_begun
+from support.timeouts import until_begun
 
 pytestmark = pytest.mark.anyio
 

@@ -12,8 +12,8 @@ from grpclib.const import Status
 
 from orbit_net.client import Channel, ClientStream
 from orbit_net.server import Server, current_call
-from support.patience import until_begun
 from support.settle import until
+from support.timeouts import until_begun
 
 pytestmark = pytest.mark.anyio
 

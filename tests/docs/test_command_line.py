@@ -14,7 +14,7 @@ import pytest
 from orbit_net._tools.cli.application import COMMANDS
 from orbit_net.cli import main
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 

@@ -23,7 +23,7 @@ from orbit_net.node import NodeConfig
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

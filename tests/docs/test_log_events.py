@@ -20,9 +20,9 @@ from support.cluster import FAST, cluster, owned_by
 from support.delays import retrying
 from support.echo import Echo, EchoStub, RawCodec
 from support.etcd_server import free_ports
-from support.patience import HANG
 from support.raftmembers import running
 from support.settle import until
+from support.timeouts import HANG
 from support.txnet import account, bank, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from support.etcd_server import free_ports
-from support.patience import HANG
 from support.pytest_run import passed
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

@@ -12,7 +12,7 @@ import pytest
 from pure.hello import run_hello
 
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

@@ -17,7 +17,7 @@ from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import TransactionMessageRequest
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.transactions import Prepare, TransactionId, TransactionOperation
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 

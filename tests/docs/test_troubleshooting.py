@@ -20,7 +20,7 @@ from orbit_net.raft import DurableStorage, GrpcRaftTransport, HeartBeat, RaftCon
 from orbit_net.server import Server
 from support.certificates import Site
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

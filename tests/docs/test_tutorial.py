@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

@@ -22,7 +22,7 @@ from orbit_net.server import Server
 from orbit_net.status import Status
 from support.certificates import Authority
 from support.echo import EchoStub, RawCodec
-from support.witness import Witness
+from support.event_recorder import Witness
 
 pytestmark = pytest.mark.anyio
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from support.grpcio_peer import in_thread
-from support.patience import HANG
+from support.timeouts import HANG
 from testservice import cases
 from testservice.cache import caching_proxy
 from testservice.generated import generated as generate

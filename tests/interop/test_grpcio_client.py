@@ -19,7 +19,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net.server import ServerSettings, current_call
 from support.echo import Echo
 from support.grpcio_peer import CLIENT, Signal, in_thread, our_server
-from support.patience import HANG, until_begun
+from support.timeouts import HANG, until_begun
 
 pytestmark = pytest.mark.anyio
 

@@ -19,8 +19,8 @@ from orbit_net.client import Channel, ChannelSettings, detached
 from orbit_net.errors import RpcError
 from support.echo import Echo, EchoStub, RawCodec
 from support.grpcio_peer import GrpcioEcho, Signal, grpcio_server, in_thread, our_client, our_server
-from support.patience import until_begun
 from support.settle import until
+from support.timeouts import until_begun
 
 pytestmark = pytest.mark.anyio
 

@@ -14,7 +14,7 @@ from orbit_net.telemetry.opentelemetry import Measurements, Traces
 from support.echo import Echo
 from support.grpcio_peer import GrpcioEcho, GrpcioStub, in_thread, our_client, our_server
 from support.settle import until
-from support.traced import parents
+from support.spans import parents
 
 pytestmark = pytest.mark.anyio
 

@@ -27,9 +27,9 @@ from orbit_net.proto.orbit.shared import (
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
 from orbit_net.server import Server, ServerSettings
 from orbit_net.transactions import GrpcTransactionMessageSender, Prepare, TransactionId, TransactionNode
-from support.patience import HANG
 from support.raftmembers import CONFIG, running, stand
 from support.settle import until
+from support.timeouts import HANG
 from support.txnet import BankAccount
 from tonic_peer import missing, tonic, tonic_server, tonic_with_connections
 

@@ -12,7 +12,7 @@ from clusters.json_codec import JsonCodec
 
 from orbit_net.client import Channel, Stub
 from support.etcd_server import etcd, free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 __all__ = ["CONFIG", "TellerStub", "bank"]
 

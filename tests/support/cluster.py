@@ -12,7 +12,7 @@ from orbit_net.messaging import ActorNode, LinkSettings, idempotent
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
-from support.patience import HANG
+from support.timeouts import HANG
 
 FAST = LinkSettings(timeout=HANG, backoff=BackoffPolicy(initial=0.001, maximum=0.02))
 """Backoff for tests: in memory, a peer is back at once or not at all."""

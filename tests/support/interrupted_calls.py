@@ -17,7 +17,7 @@ from random import Random
 from orbit_net import grpcio, sync
 from support.blocking import BlockingEchoStub
 from support.echo import RawCodec
-from support.patience import HANG
+from support.timeouts import HANG
 
 problems = Counter()
 finalized = []

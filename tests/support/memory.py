@@ -6,7 +6,7 @@ import anyio
 
 from orbit_net.testing import ChannelFor, MemoryConnector, memory_pair
 from support.echo import Echo, EchoStub, RawCodec
-from support.patience import HANG
+from support.timeouts import HANG
 
 __all__ = ["HANG", "MemoryConnector", "in_memory", "memory_pair"]
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 PASSWORD = "s3cret/of@the:test"
 """It has characters that a URL must escape."""

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 FORKS = "ignore:This process"
 """Python 3.12 and newer warn of each fork of a process that has threads."""

@@ -12,7 +12,7 @@ from urllib.request import ProxyHandler, build_opener
 import anyio
 import pytest
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 BINARY = os.environ.get("PROMETHEUS") or shutil.which("prometheus")
 PROMTOOL = os.environ.get("PROMTOOL") or shutil.which("promtool")

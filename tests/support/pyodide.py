@@ -15,7 +15,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 import orbit_net
-from support.patience import HANG
+from support.timeouts import HANG
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

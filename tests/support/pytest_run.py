@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 __all__ = ["RUNNERS", "passed", "run_pytest"]
 

@@ -3,7 +3,7 @@
 import anyio
 from prometheus_client.parser import text_string_to_metric_families
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 __all__ = ["samples", "scrape"]
 

@@ -7,7 +7,7 @@ import sys
 import anyio
 from anyio.lowlevel import checkpoint
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 _COUNTS_REFERENCES = sys.implementation.name == "cpython"
 """Elsewhere what is dropped, a stream of responses say, is closed when the collector finds it."""

@@ -13,7 +13,7 @@ from codecs import getincrementaldecoder
 
 import anyio
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 __all__ = ["Terminal"]
 

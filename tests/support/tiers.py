@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from support.chance import SEED
+from support.seeding import SEED
 
 TESTS = Path(__file__).parents[1]
 SLOW_FOLDERS = ("interop/", "system/chaos/")

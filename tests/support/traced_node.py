@@ -14,7 +14,7 @@ from pathlib import Path
 
 import anyio
 from clusters.json_codec import JsonCodec
-from clusters.transactions.dying import DyingLog, DyingVoteLog, Fuse
+from clusters.transactions.crashing_logs import DyingLog, DyingVoteLog, Fuse
 from grpclib.const import Cardinality, Handler
 from grpclib.exceptions import GRPCError
 from opentelemetry.sdk.trace import TracerProvider

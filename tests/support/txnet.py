@@ -12,7 +12,7 @@ from orbit_net.proto.orbit.transactions.services import TransactionServiceBase
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
 from orbit_net.transactions import ParticipantConfig, TransactionConfig, TransactionNode
-from support.patience import HANG
+from support.timeouts import HANG
 
 FAST = TransactionConfig(timeout=5.0, completion_timeout=5.0, resend_initial=0.02, resend_max=0.2)
 CURIOUS = ParticipantConfig(ask_initial=0.02, ask_max=0.2)

@@ -12,8 +12,8 @@ from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Text
 from orbit_net.server import AsgiApplication, Server, Service, current_call
 from orbit_net.testing import memory_pair
 from support.everything.google.protobuf import Value
-from support.patience import HANG
 from support.rawpeer import RawPeer
+from support.timeouts import HANG
 
 TRANSPORTS = ["http1", "http2", "asgi"]
 JSON = {"content-type": "application/json"}

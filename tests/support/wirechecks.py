@@ -1,4 +1,4 @@
-"""What holds for a :class:`orbit_net._rpc.http2.Connection` at any time, whatever it has been through."""
+"""What holds for a :class:`orbit_net._rpc.http2.H2Connection` at any time, whatever it has been through."""
 
 from orbit_net._rpc.http2.events import ConnectionFailed
 from orbit_net._rpc.http2.stream import Phase

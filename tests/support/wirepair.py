@@ -1,4 +1,4 @@
-"""Two ends of :class:`orbit_net._rpc.http2.Connection` joined by a byte pipe, without any I/O."""
+"""Two ends of :class:`orbit_net._rpc.http2.H2Connection` joined by a byte pipe, without any I/O."""
 
 from orbit_net._rpc.http2 import H2Connection, HeaderTemplate
 from orbit_net._rpc.http2.events import (

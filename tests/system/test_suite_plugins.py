@@ -11,8 +11,8 @@ import pytest
 
 from orbit_net.client import Channel
 from orbit_net.server import Server
-from support.chance import fix_chance
 from support.pytest_run import run_pytest
+from support.seeding import seed_randomness
 
 CASES = """
 import pytest
@@ -127,7 +127,7 @@ def test_stalls_plugin_fails_only_tests_that_depend_on_real_time(tmp_path):
 def drawn(name, source):
     """Return a number from each of two sources, in a test called ``name``."""
     with pytest.MonkeyPatch.context() as monkeypatch:
-        fix_chance(monkeypatch, name)
+        seed_randomness(monkeypatch, name)
         return [source().random(), source().random()]
 
 
@@ -172,3 +172,10 @@ def test_no_fixture_holds_a_deadline_while_its_test_runs() -> None:
         if isinstance(function, ast.AsyncFunctionDef) and held(function)
     ]
     assert found == []
+
+
+def test_sample_is_a_repeatable_share_of_the_selected_cases(tmp_path):
+    (tmp_path / "test_cases.py").write_text(CASES)
+    collect = [tmp_path, "-p", "support.tiers", "--co", "-q", "-k", "product", "--sample=5"]
+    first, second = (re.findall(r"::(\S+)", run_pytest(*collect).stdout) for _ in range(2))
+    assert (len(first), first) == (10, second)

@@ -8,8 +8,8 @@ from orbit_net.client import FailurePercentage, OutlierDetection, WeightedRoundR
 from orbit_net.errors import RpcError
 from orbit_net.load import LoadMetrics, OrcaService
 from orbit_net.telemetry import Metrics
-from support.counted import counted
 from support.fleet import fleet, ready
+from support.metric_values import counted
 from support.settle import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]

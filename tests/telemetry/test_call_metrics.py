@@ -14,11 +14,11 @@ from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.server import Server
 from orbit_net.status import Status
 from orbit_net.telemetry import Metrics
-from support.counted import counted
 from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec, running
-from support.patience import HANG
+from support.metric_values import counted
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -14,7 +14,7 @@ from orbit_net.telemetry import Metrics
 from orbit_net.telemetry.registry import Tallies
 from orbit_net.telemetry.transaction_metrics import INSTRUMENTS, TransactionMetrics
 from support.cluster import cluster, owned_by
-from support.counted import counted
+from support.metric_values import counted
 from support.raftmembers import CONFIG, running
 from support.settle import until
 from support.txnet import account, bank, transfer

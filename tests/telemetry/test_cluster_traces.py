@@ -16,7 +16,7 @@ from orbit_net.transactions import MemoryLog, MemoryVoteLog
 from support.cluster import cluster, owned_by
 from support.raftmembers import running
 from support.settle import until
-from support.traced import named, parents, recorded
+from support.spans import named, parents, recorded
 from support.txlogs import Gate, kept
 from support.txnet import account, bank, transfer
 from support.wallets import Wallet

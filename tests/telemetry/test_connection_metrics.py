@@ -9,10 +9,10 @@ from orbit_net.load import LoadMetrics
 from orbit_net.server import ConnectionLimits, Server, ServerSettings
 from orbit_net.telemetry import Metrics
 from orbit_net.testing import MemoryNetwork
-from support.counted import counted
 from support.echo import Echo, EchoStub, RawCodec, running
-from support.patience import HANG
+from support.metric_values import counted
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

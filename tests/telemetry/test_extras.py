@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import pytest
 
 from orbit_net.errors import ConfigurationError
 from orbit_net.telemetry.http_page import HttpPage
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -11,8 +11,8 @@ from clusters.json_codec import JsonCodec
 from orbit_net.client import Channel
 from support.bank_nodes import CONFIG, TellerStub, bank
 from support.etcd_server import needs_etcd
-from support.patience import HANG
-from support.traced import recorded
+from support.spans import recorded
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, needs_etcd, pytest.mark.slow]
 

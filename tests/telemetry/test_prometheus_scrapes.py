@@ -10,10 +10,10 @@ import pytest
 from orbit_net.telemetry.prometheus import metrics_server
 from support.echo import running
 from support.etcd_server import free_ports
-from support.everything_observed import go_on
-from support.patience import HANG
+from support.metrics_workload import go_on
 from support.prometheus_server import eventually, needs_prometheus, prometheus
 from support.promql import read_rules
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, needs_prometheus]
 

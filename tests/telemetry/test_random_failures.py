@@ -14,11 +14,11 @@ from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.status import Status
 from orbit_net.telemetry import Metrics
 from orbit_net.telemetry.opentelemetry import Measurements
-from support.counted import counted
 from support.echo import Echo
 from support.memory import in_memory
+from support.metric_values import counted
 from support.settle import until
-from support.traced import recorded
+from support.spans import recorded
 
 pytestmark = pytest.mark.anyio
 

@@ -25,7 +25,7 @@ from orbit_net.telemetry.trace_context import TraceFields, Untraced
 from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec, running
 from support.settle import until
-from support.traced import named, parents, recorded
+from support.spans import named, parents, recorded
 
 pytestmark = pytest.mark.anyio
 

@@ -13,8 +13,8 @@ from orbit_net.client import Channel
 from orbit_net.telemetry.worker_pages import merge_pages
 from support import metrics_program
 from support.echo import EchoStub, RawCodec
-from support.patience import HANG
 from support.scraping import samples, scrape
+from support.timeouts import HANG
 
 ONE = """\
 # HELP calls_total Calls that {have} come

@@ -15,8 +15,8 @@ from orbit_net.server import ServerSettings, current_call
 from orbit_net.testing import ChannelFor, FaultyStream, Pause
 from support.checkpoints import at_every_checkpoint
 from support.echo import Echo, EchoStub, RawCodec
-from support.patience import HANG
 from support.settle import assert_no_leaks
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -7,8 +7,8 @@ from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.status import Status
 from orbit_net.testing import Break, ChannelFor, End, FaultyStream, Pause, memory_pair
 from support.echo import Echo, EchoStub, RawCodec
-from support.patience import HANG
 from support.settle import turns
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -9,8 +9,8 @@ from orbit_net.server import Server
 from orbit_net.status import Status
 from orbit_net.testing import FaultyStream, MemoryConnector, MemoryNetwork, memory_pair
 from support.echo import Echo, EchoStub, RawCodec
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -12,7 +12,7 @@ import anyio
 
 from clusters.transactions.bank import INITIAL
 from clusters.transactions.cluster import Cluster
-from clusters.transactions.dying import MOMENTS
+from clusters.transactions.crashing_logs import MOMENTS
 from orbit_net.errors import RpcError
 
 _SETTLE = 60.0

@@ -15,7 +15,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 from clusters.json_codec import JsonCodec
 from clusters.transactions.bank import BankAccount, BankService
-from clusters.transactions.dying import DyingLog, DyingVoteLog, Fuse
+from clusters.transactions.crashing_logs import DyingLog, DyingVoteLog, Fuse
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo

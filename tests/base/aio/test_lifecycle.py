@@ -9,9 +9,9 @@ from orbit_net._base.aio.backend import loop_caller
 from orbit_net.errors import ConfigurationError
 from orbit_net.testing import ChannelFor
 from support.echo import Echo, EchoStub, RawCodec
-from support.lives import LIVES
 from support.loops import THREE_LOOPS
-from support.patience import HANG
+from support.resources import LIVES
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, THREE_LOOPS]
 

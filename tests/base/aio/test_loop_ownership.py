@@ -16,9 +16,9 @@ from orbit_net.model import AddressableReference, StringKey
 from orbit_net.server import Server
 from orbit_net.testing import ChannelFor
 from support.echo import Echo, EchoStub, RawCodec
-from support.lives import LIVES
 from support.loops import NEEDS_UVLOOP
-from support.patience import HANG
+from support.resources import LIVES
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

@@ -14,7 +14,7 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.user_errors import close_iterator, reraise_fatal
 from orbit_net.errors import ConfigurationError
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -29,10 +29,10 @@ from orbit_net.testing import virtual_time
 from support.checkpoints import at_every_checkpoint
 from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec
+from support.event_recorder import Witness, told
 from support.memory import HANG, in_memory
 from support.rawpeer import raw_client, request_headers, scripted
 from support.settle import until
-from support.witness import Witness, told
 
 pytestmark = pytest.mark.anyio
 

@@ -42,12 +42,12 @@ from orbit_net.transactions import (
     TransactionOperation,
 )
 from support.cluster import Ledger, cluster, owned_by
-from support.counted import counted
+from support.event_recorder import Witness
+from support.metric_values import counted
 from support.raftmembers import CONFIG, running
 from support.settle import until
 from support.txlogs import Gate, kept
 from support.txnet import BankAccount, account, bank, transfer
-from support.witness import Witness
 
 pytestmark = pytest.mark.anyio
 

@@ -26,10 +26,10 @@ from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork
 from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec
+from support.event_recorder import Witness
 from support.memory import in_memory, memory_pair
-from support.patience import HANG
 from support.settle import until
-from support.witness import Witness
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

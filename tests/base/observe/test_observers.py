@@ -11,12 +11,12 @@ from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.observe.topics import observed
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.observe import AttemptEnded, AttemptStarted, CallEnded, CallStarted, MessageSent, Occurrence, observe
+from orbit_net.observe import AttemptEnded, AttemptStarted, CallEnded, CallStarted, Event, MessageSent, observe
 from orbit_net.status import Status
-from support.endings import CONTAINED, ending, only
+from support.event_recorder import Witness, told
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
-from support.witness import Witness, told
+from support.user_errors import CONTAINED, ending, only
 
 pytestmark = pytest.mark.anyio
 

@@ -11,9 +11,9 @@ from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.observe import AttemptStarted, CallEnded
 from orbit_net.status import Status
 from support.echo import Echo
+from support.event_recorder import Witness, told
 from support.memory import in_memory
 from support.settle import stand_still
-from support.witness import Witness, told
 
 pytestmark = pytest.mark.anyio
 

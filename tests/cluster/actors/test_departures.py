@@ -14,8 +14,8 @@ from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import Server, ServerStream
 from orbit_net.testing import MemoryNetwork, virtual_time
 from support.cluster import FAST, Ledger, cluster, owned_by
-from support.patience import HANG
 from support.settle import turns, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

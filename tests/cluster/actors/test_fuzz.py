@@ -29,8 +29,8 @@ from orbit_net.proto.orbit.shared import (
 )
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from support.cluster import cluster, owned_by
-from support.outsiders import SECRET, outsider
 from support.settle import until
+from support.untrusted_clients import SECRET, outsider
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

@@ -13,7 +13,7 @@ from orbit_net.messaging import ActorSettings, current_invocation
 from orbit_net.model import NodeStatus
 from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.testing import virtual_time
-from support.leased import LEASE, Shelf, Writers, book_on, leased
+from support.leased_cluster import LEASE, Shelf, Writers, book_on, leased
 from support.settle import stand_still, until
 
 pytestmark = pytest.mark.anyio

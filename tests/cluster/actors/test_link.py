@@ -18,8 +18,8 @@ from orbit_net.messaging import Link, LinkSettings
 from orbit_net.model import AddressableReference, InfoRequest, Invocation, InvocationValue, Message, NodeId, StringKey
 from orbit_net.testing import MemoryNetwork, virtual_time
 from support.cluster import FAST, Ledger, cluster
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

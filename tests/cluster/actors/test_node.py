@@ -29,8 +29,8 @@ from orbit_net.model import (
 )
 from orbit_net.testing import MemoryNetwork, virtual_time
 from support.cluster import FAST, Ledger, cluster, owned_by
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

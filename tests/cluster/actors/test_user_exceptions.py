@@ -14,8 +14,8 @@ from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
 from support.cluster import FAST, cluster
-from support.endings import CONTAINED, PROGRAM, ending, logged, only
 from support.settle import until
+from support.user_errors import CONTAINED, PROGRAM, ending, logged, only
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

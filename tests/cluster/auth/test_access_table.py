@@ -29,10 +29,10 @@ from orbit_net.status import Status
 from support.bank_node import Counter
 from support.certificates import HOSTS, Authority
 from support.etcd_server import free_ports
-from support.outsiders import invocation, node_id
-from support.patience import HANG
 from support.raftmembers import stand
 from support.settle import until
+from support.timeouts import HANG
+from support.untrusted_clients import invocation, node_id
 from support.wallets import Wallet
 
 pytestmark = pytest.mark.anyio

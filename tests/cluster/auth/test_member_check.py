@@ -23,9 +23,9 @@ from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.certificates import HOSTS, Authority
 from support.keyspace_cluster import keyspace_cluster
-from support.patience import HANG
 from support.raftmembers import running
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -21,9 +21,9 @@ from orbit_net.raft import GrpcRaftTransport, KeyValueStore, RaftConsensus, Raft
 from orbit_net.server import Server
 from orbit_net.transactions import StateKind, TransactionNode
 from support.certificates import Authority, NodeFiles
-from support.patience import HANG
 from support.raftmembers import CONFIG, stand
 from support.settle import until
+from support.timeouts import HANG
 from support.txnet import BankAccount, account, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]

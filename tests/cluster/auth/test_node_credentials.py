@@ -18,9 +18,9 @@ from orbit_net.server import Server
 from orbit_net.status import Status
 from support.certificates import HOSTS, Authority, NodeFiles
 from support.cluster import FAST
-from support.outsiders import answers_to, invocation
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
+from support.untrusted_clients import answers_to, invocation
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

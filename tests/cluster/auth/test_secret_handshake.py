@@ -14,7 +14,7 @@ from orbit_net.proto.orbit.shared.services import HealthServiceStub, MembershipS
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
 from orbit_net.testing import ChannelFor
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

@@ -35,8 +35,8 @@ from orbit_net.proto.etcdserverpb.services import AuthStub, KvStub, MaintenanceS
 from orbit_net.testing import virtual_time
 from support.certificates import Site
 from support.etcd_server import FAST, STEADY, etcd, forsake
-from support.patience import HANG, until_begun
 from support.settle import until
+from support.timeouts import HANG, until_begun
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("every_etcd")]
 

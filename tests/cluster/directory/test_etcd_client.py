@@ -17,7 +17,7 @@ from orbit_net.proto.etcdserverpb.services import AuthBase, KvBase, LeaseBase
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork, virtual_time
-from support.patience import HANG, until_begun
+from support.timeouts import HANG, until_begun
 
 pytestmark = pytest.mark.anyio
 

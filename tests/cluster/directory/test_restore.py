@@ -9,7 +9,7 @@ from orbit_net._cluster.directory.node_record import encode_node
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.proto.etcdserverpb import PutRequest
-from support.leased import LEASE, leased
+from support.leased_cluster import LEASE, leased
 from support.settle import until
 
 pytestmark = pytest.mark.anyio

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from orbit_net._cluster.keyspace.core import mvcc as blocks
 from orbit_net._cluster.keyspace.core.commands import decode_request, encode_request
+from orbit_net._cluster.keyspace.core.mvcc import SortedKeys
 from orbit_net._cluster.keyspace.core.request_checks import check_txn
-from orbit_net._cluster.keyspace.core.sorted_keys import SortedKeys
 from orbit_net._cluster.raft.commands import HeartBeat, UserCommand, decode_command, encode_command
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace

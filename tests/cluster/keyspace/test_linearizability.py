@@ -23,7 +23,7 @@ from orbit_net.proto.etcdserverpb.services import KvStub, WatchStub
 from orbit_net.raft import RaftConfig
 from orbit_net.testing import virtual_time
 from support.keyspace_cluster import keyspace_cluster
-from support.simulation.linear import Operation, is_linearizable
+from support.simulation.linearizability import Operation, is_linearizable
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 

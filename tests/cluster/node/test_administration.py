@@ -5,7 +5,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from support.chance import SEED
+from support.seeding import SEED
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 

@@ -29,7 +29,7 @@ from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.transactions import TransactionId, TransactionOperation
 from support.bank_node import Counter, Purse, purse
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

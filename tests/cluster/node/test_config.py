@@ -7,8 +7,7 @@ import re
 import pytest
 
 from orbit_net._cluster.node.keys import KEYS
-from orbit_net._cluster.node.sources import read_settings
-from orbit_net._cluster.node.toml_places import lines_of
+from orbit_net._cluster.node.sources import lines_of, read_settings
 from orbit_net.client import ServiceConfig
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import (

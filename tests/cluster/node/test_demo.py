@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

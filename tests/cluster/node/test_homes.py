@@ -30,7 +30,7 @@ from orbit_net.status import Status
 from orbit_net.transactions import StateKind, TransactionId, TransactionOperation
 from support.bank_node import INITIAL, Counter, Purse, purse
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 slow = pytest.mark.slow
@@ -273,7 +273,7 @@ async def test_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsys):
 @slow
 @pytest.mark.parametrize("command", ["members remove @ b", "backup @ saved"])
 async def test_in_doubt_vote_blocks_backup_and_removal_and_the_node_resumes(tmp_path, monkeypatch, capsys, command):
-    monkeypatch.setattr("orbit_net._cluster.node.homes.service._DRAIN", 0.05)
+    monkeypatch.setattr("orbit_net._cluster.node.homes_service._DRAIN", 0.05)
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         operations = [TransactionOperation("1", purse("stuck"), "change", 1)]

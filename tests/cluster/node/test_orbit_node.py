@@ -39,7 +39,7 @@ from support.bank_node import Counter, Purse, purse
 from support.certificates import HOSTS
 from support.echo import Echo
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

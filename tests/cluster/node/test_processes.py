@@ -20,7 +20,7 @@ from orbit_net.proto.grpc.health.v1 import HealthCheckRequest, HealthCheckRespon
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.orbit.node import GetReportRequest
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

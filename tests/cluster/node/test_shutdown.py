@@ -15,7 +15,7 @@ from orbit_net.proto.etcdserverpb.services import KvStub
 from orbit_net.proto.orbit.node import GetReportRequest
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 

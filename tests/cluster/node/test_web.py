@@ -10,7 +10,7 @@ from orbit_net._cluster.node import application
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server, WebSettings
-from support.patience import HANG
+from support.timeouts import HANG
 from support.web import JSON, Http1Client, Notes
 
 NODE = {"name": "a", "listen": "127.0.0.1:0", "raft": True, "data": ":memory:"}

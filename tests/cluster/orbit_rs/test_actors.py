@@ -12,7 +12,7 @@ from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from support.cluster import Ledger, cluster
 from support.orbit_rs import OrbitRsClient, OrbitRsNode, OrbitRsRefusal
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

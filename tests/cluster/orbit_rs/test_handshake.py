@@ -29,8 +29,8 @@ from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from support.cluster import FAST, cluster
 from support.orbit_rs import OrbitRsClient, OrbitRsNode
 from support.orbit_rs.connection import dynamic
-from support.outsiders import answers_to, invocation, outsider
-from support.patience import HANG, until_begun
+from support.timeouts import HANG, until_begun
+from support.untrusted_clients import answers_to, invocation, outsider
 
 PEER = NodeId("orbit-rs")
 REFERENCE = AddressableReference("Ledger", StringKey("a"))

@@ -10,9 +10,9 @@ from orbit_net.errors import NotLeader, ProposalDropped
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, RaftConsensus, UserCommand
 from support.checkpoints import at_every_checkpoint
-from support.patience import HANG
 from support.raftmembers import CONFIG, running, stand
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

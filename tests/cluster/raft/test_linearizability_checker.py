@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from support.simulation.linear import Operation, is_linearizable
+from support.simulation.linearizability import Operation, is_linearizable
 
 pytestmark = pytest.mark.once
 

@@ -25,9 +25,9 @@ from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import Server
 from orbit_net.status import Status
 from support.certificates import Authority
-from support.patience import HANG
 from support.raftmembers import running
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -17,9 +17,9 @@ from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto, SnapshotC
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.raft import DurableStorage, Membership, RaftConfig
 from orbit_net.status import Status
-from support.patience import HANG
 from support.raftmembers import CONFIG, running
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

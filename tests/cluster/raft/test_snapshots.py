@@ -24,9 +24,9 @@ from orbit_net.raft import (
     Snapshot,
     UserCommand,
 )
-from support.patience import HANG
 from support.raftmembers import CONFIG, running
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

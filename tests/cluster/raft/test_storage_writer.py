@@ -7,8 +7,8 @@ import pytest
 
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net.errors import StorageError
-from support.patience import HANG
 from support.settle import turns, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

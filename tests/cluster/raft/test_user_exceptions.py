@@ -35,10 +35,10 @@ from orbit_net.raft import (
     UserCommand,
 )
 from orbit_net.testing import ChannelFor
-from support.endings import CONTAINED, PROGRAM, Speechless, ending, logged
-from support.patience import HANG
 from support.raftmembers import stand
 from support.settle import until
+from support.timeouts import HANG
+from support.user_errors import CONTAINED, PROGRAM, Speechless, ending, logged
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

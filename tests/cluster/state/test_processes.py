@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 

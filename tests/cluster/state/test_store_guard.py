@@ -27,10 +27,10 @@ from orbit_net.proto.orbit.node import GetReportRequest
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from support.bank_node import Counter
 from support.etcd_server import free_ports
-from support.patience import HANG
 from support.postgres_server import postgres
 from support.settle import until
 from support.state_stores import new_namespace
+from support.timeouts import HANG
 from support.wallets import Wallet
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]

@@ -26,8 +26,8 @@ from orbit_net.transactions import (
     Vote,
     VoteKind,
 )
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 from support.txnet import FAST
 
 pytestmark = pytest.mark.anyio

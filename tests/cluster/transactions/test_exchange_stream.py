@@ -34,8 +34,8 @@ from orbit_net.transactions import (
     TransactionVote,
     Vote,
 )
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 from support.txnet import account, bank, transfer
 
 pytestmark = pytest.mark.anyio

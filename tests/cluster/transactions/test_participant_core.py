@@ -26,7 +26,7 @@ from orbit_net.transactions import (
     Vote,
     VoteKind,
 )
-from support.yardstick import cheap
+from support.cpu_limits import cheap
 
 HERE, COORDINATOR = NodeId("n1"), NodeId("n9")
 CONFIG = ParticipantConfig(ask_initial=1.0, ask_max=4.0, remembered=4)

@@ -1,7 +1,7 @@
 """Real processes over TCP with logs on disk, killed while clients move money."""
 
 import pytest
-from clusters.transactions.dying import MOMENTS
+from clusters.transactions.crashing_logs import MOMENTS
 from clusters.transactions.killing import kill_nodes
 
 pytestmark = [pytest.mark.anyio, pytest.mark.stress]

@@ -24,7 +24,7 @@ from orbit_net.transactions import (
     TransactionOperation,
 )
 from support.certificates import Authority
-from support.patience import HANG
+from support.timeouts import HANG
 from support.txnet import BankAccount, account, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]

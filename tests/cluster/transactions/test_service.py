@@ -46,8 +46,8 @@ from orbit_net.transactions import (
     VoteKind,
     coordinator_of,
 )
+from support.cpu_limits import best, within
 from support.txnet import BankAccount
-from support.yardstick import best, within
 
 pytestmark = pytest.mark.anyio
 

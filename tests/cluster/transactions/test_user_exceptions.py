@@ -35,10 +35,10 @@ from orbit_net.transactions import (
     Vote,
     VoteKind,
 )
-from support.endings import CONTAINED, PROGRAM, ending, logged
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 from support.txnet import CURIOUS, FAST, TRANSPORT, BankAccount, account, bank, transfer
+from support.user_errors import CONTAINED, PROGRAM, ending, logged
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

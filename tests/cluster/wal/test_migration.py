@@ -20,9 +20,9 @@ from orbit_net.errors import ConfigurationError, StorageCorrupted, StorageError
 from orbit_net.raft import DurableStorage, Entry, HardState, KeyValueStore, decode_command
 from orbit_net.transactions import DiskLog, SqliteLog, SqliteVoteLog, TransactionId
 from support.crashing_files import Crash, CrashingFiles
-from support.patience import HANG
 from support.stored_data import UNSYNCED, contents, read_decisions, read_raft, read_votes, unpack
 from support.stored_logs import NODE, write_logs
+from support.timeouts import HANG
 
 STORES = pytest.mark.parametrize(
     ("part", "read"),

@@ -498,7 +498,7 @@ def test_manifest_from_before_a_checkpoint_is_rejected(tmp_path):
     log.checkpoint([b"state"])
     log.close()
     (tmp_path / "manifest").write_bytes(manifest)
-    with pytest.raises(StorageDamaged, match=r"old copy.*generation 1"):
+    with pytest.raises(StorageCorrupted, match=r"old copy.*generation 1"):
         read(tmp_path)
 
 

@@ -9,7 +9,7 @@ import pytest
 from compiler.frontend.invalid_files import INVALID, SAMPLES
 from orbit_net.compiler import CompileError
 from orbit_net.compiler.frontend.tokens import Tokens
-from support.chance import SEED
+from support.seeding import SEED
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 

@@ -12,7 +12,7 @@ import pytest
 
 from orbit_net.grpclib.client import Channel
 from support.loops import NEEDS_UVLOOP
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

@@ -10,9 +10,9 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 from support.echo import Echo
 from support.memory import in_memory
-from support.patience import until_begun
 from support.rawpeer import OK_HEADERS, message, scripted
 from support.settle import assert_no_leaks, until
+from support.timeouts import until_begun
 
 pytestmark = pytest.mark.anyio
 

@@ -17,9 +17,9 @@ from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
-from support.patience import HANG
 from support.rawpeer import scripted
 from support.settle import assert_no_leaks, connections_of, turns, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

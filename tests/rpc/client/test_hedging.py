@@ -20,9 +20,9 @@ from orbit_net.testing import virtual_time
 from support.delays import Delays
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
-from support.patience import HANG
 from support.rawpeer import OK_HEADERS, OK_TRAILERS, message, scripted
 from support.settle import assert_no_leaks, turns, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -14,8 +14,8 @@ from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.backends import backends
 from support.echo import Echo
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

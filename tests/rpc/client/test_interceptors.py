@@ -12,11 +12,11 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 from support.checkpoints import at_every_checkpoint
 from support.echo import Echo
-from support.listening import counting, tracing
 from support.memory import in_memory
-from support.patience import HANG
 from support.rawpeer import OK_HEADERS, scripted
+from support.recording_interceptors import counting, tracing
 from support.settle import assert_no_leaks, connections_of
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

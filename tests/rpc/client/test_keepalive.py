@@ -9,7 +9,7 @@ from hyperframe.frame import GoAwayFrame, PingFrame
 
 from orbit_net.client import ChannelSettings, Connectivity, KeepaliveSettings
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.server import LifeSettings, ServerKeepaliveSettings, ServerSettings
+from orbit_net.server import ConnectionAgeSettings, ServerKeepaliveSettings, ServerSettings
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.echo import running
@@ -186,7 +186,7 @@ async def test_calls_racing_the_channel_idle_timeout_succeed():
 
 @pytest.mark.parametrize("age", [{"max_idle": 0.05}, {"max_age": 0.05}])
 async def test_calls_racing_server_max_idle_or_max_age_succeed(age):
-    settings = ServerSettings(life=LifeSettings(**age))
+    settings = ServerSettings(life=ConnectionAgeSettings(**age))
     async with virtual_time(), in_memory(settings=settings) as (_, channel, stub):
         for number in range(36):
             assert await stub.unary(b"%d" % number) == b"%d" % number

@@ -13,8 +13,8 @@ from orbit_net.status import Status
 from support.connect_proxy import proxy
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import HANG, in_memory
-from support.patience import until_begun
 from support.settle import assert_no_leaks
+from support.timeouts import until_begun
 
 pytestmark = pytest.mark.anyio
 

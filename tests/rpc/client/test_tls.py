@@ -414,7 +414,7 @@ async def test_connection_reset_without_an_alert_is_reported_as_a_reset():
 
 
 async def test_server_drops_a_stalled_tls_handshake_after_the_timeout(site, caplog):
-    settings = ServerSettings(patience=PatienceSettings(handshake=0.2))
+    settings = ServerSettings(patience=PeerTimeoutSettings(handshake=0.2))
     with anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec(), tls=site.for_server(), settings=settings) as server:
             ours, theirs = memory_pair()

@@ -23,9 +23,9 @@ from orbit_net.net import parse_target
 from orbit_net.server import Server
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
-from support.endings import Halfmade, Speechless
 from support.memory import HANG, in_memory, memory_pair
 from support.settle import assert_no_leaks
+from support.user_errors import Halfmade, Speechless
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

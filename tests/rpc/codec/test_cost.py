@@ -9,7 +9,7 @@ import pytest
 import support.everything.everything.v1 as ours
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
-from support.yardstick import Stopwatch, within
+from support.cpu_limits import Stopwatch, within
 
 pytestmark = pytest.mark.stress
 

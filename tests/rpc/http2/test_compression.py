@@ -19,8 +19,8 @@ from orbit_net._rpc.http2.compression import (
 )
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net.errors import ConfigurationError
+from support.cpu_limits import Stopwatch, traced, within
 from support.wirefuzz import fuzz
-from support.yardstick import Stopwatch, traced, within
 
 BITS = {"gzip": 31, "deflate": 15}
 MIB = 2**20

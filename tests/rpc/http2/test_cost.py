@@ -5,8 +5,8 @@ import pytest
 from orbit_net._rpc.http2 import H2Connection, HeaderTemplate, WireSettings
 from orbit_net._rpc.http2.hpack import HeaderEncoder
 from support import rawframes as raw
+from support.cpu_limits import best
 from support.wirepair import REQUEST, RESPONSE, TRAILERS_ONLY, Pair, feed
-from support.yardstick import best
 
 pytestmark = pytest.mark.stress
 

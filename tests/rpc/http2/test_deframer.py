@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
+from support.cpu_limits import traced
 from support.wirefuzz import fuzz
-from support.yardstick import traced
 
 pytestmark = pytest.mark.once
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_net._rpc.http2 import Connection, WireSettings
+from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import ConnectionFailed, StreamFailed
 from orbit_net._rpc.http2.receive_window import ReceiveWindow
 from support import rawframes as raw
@@ -159,7 +159,7 @@ def test_twenty_thousand_calls_that_nobody_reads_do_not_stall():
 def test_settings_may_make_windows_negative_and_open_them_again():
     """A smaller SETTINGS_INITIAL_WINDOW_SIZE can make a stream's window negative; nothing is sent until it is positive
     again (RFC 9113 §6.9.2)."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     stream_id = client.open_stream(RESPONSE)
     client.receive_data(raw.settings())
     client.send_message(stream_id, b"x" * 100_000)
@@ -181,7 +181,7 @@ def test_settings_may_make_windows_negative_and_open_them_again():
 
 def test_a_stream_may_end_while_its_window_is_negative():
     """An empty DATA frame with END_STREAM needs no window, and neither do trailers (RFC 9113 §6.9.1)."""
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     stream_id = client.open_stream(RESPONSE)
     client.receive_data(raw.settings())
     client.send_message(stream_id, b"x" * (65_535 - 5))
@@ -194,7 +194,7 @@ def test_a_stream_may_end_while_its_window_is_negative():
 def test_a_window_smaller_than_the_default_counts_from_its_acknowledgement():
     """Until our SETTINGS are acknowledged the peer may use 65,535 bytes; then it is overdrawn, and may still end
     its stream with an empty frame (RFC 9113 §6.9.2, §6.9.1)."""
-    server = Connection(client=False, settings=WireSettings(stream_window=1_000))
+    server = H2Connection(client=False, settings=WireSettings(stream_window=1_000))
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1) + raw.data(1, raw.message(b"x" * 10_000)))
     assert not server.failure
     server.receive_data(raw.settings(ack=True))
@@ -208,7 +208,7 @@ def test_a_window_smaller_than_the_default_counts_from_its_acknowledgement():
 
 def test_an_overdrawn_window_recovers_as_the_application_reads():
     """After the acknowledgement the overdraft is paid by reading, and the announced sum is exact."""
-    server = Connection(client=False, settings=WireSettings(stream_window=1_000))
+    server = H2Connection(client=False, settings=WireSettings(stream_window=1_000))
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1) + raw.data(1, raw.message(b"x" * 10_000)))
     server.receive_data(raw.settings(ack=True))
     server.data_to_send()
@@ -219,7 +219,7 @@ def test_an_overdrawn_window_recovers_as_the_application_reads():
 
 def test_more_data_than_the_stream_window_resets_the_stream():
     """RFC 9113 §6.9.1: FLOW_CONTROL_ERROR on the stream; the connection gets its bytes back."""
-    server = Connection(client=False, settings=WireSettings(stream_window=65_535))
+    server = H2Connection(client=False, settings=WireSettings(stream_window=65_535))
     server.receive_data(raw.PREFACE + raw.settings() + raw.settings(ack=True) + raw.headers(1))
     body = raw.message(bytes(100_000))
     frames = b"".join(raw.data(1, body[start : start + 16_000]) for start in range(0, len(body), 16_000))
@@ -235,7 +235,7 @@ def test_more_data_than_the_stream_window_resets_the_stream():
 
 def test_more_data_than_the_connection_window_ends_the_connection():
     """RFC 9113 §6.9.1: FLOW_CONTROL_ERROR for the connection."""
-    server = Connection(client=False, settings=WireSettings(stream_window=2**20, connection_window=65_535))
+    server = H2Connection(client=False, settings=WireSettings(stream_window=2**20, connection_window=65_535))
     server.receive_data(raw.PREFACE + raw.settings() + raw.settings(ack=True) + raw.headers(1))
     events = server.receive_data(b"".join(raw.data(1, bytes(16_384)) for _ in range(5)))
     assert isinstance(events[-1], ConnectionFailed)
@@ -245,7 +245,7 @@ def test_more_data_than_the_connection_window_ends_the_connection():
 @pytest.mark.parametrize("stream", ["open", "reset", "released", "unknown"])
 def test_padding_returns_its_credit_at_once(stream):
     """Padding is flow-controlled (RFC 9113 §6.9.1) and nobody reads it: an all-padding frame costs no window."""
-    server = Connection(client=False, settings=WireSettings(stream_window=65_535, connection_window=65_535))
+    server = H2Connection(client=False, settings=WireSettings(stream_window=65_535, connection_window=65_535))
     server.receive_data(raw.PREFACE + raw.settings() + raw.settings(ack=True) + raw.headers(1) + raw.headers(3))
     if stream == "reset":
         server.reset_stream(1, raw.CANCEL)

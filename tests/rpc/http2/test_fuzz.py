@@ -11,10 +11,10 @@ from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.events import HeadersReceived, MessagesReceived, StreamReset, TrailersReceived
 from orbit_net.errors import LocalProtocolError
 from support import rawframes as raw
+from support.cpu_limits import traced
 from support.wirechecks import assert_one_failure, assert_sound
 from support.wirefuzz import fuzz
 from support.wirepair import REQUEST, RESPONSE, TRAILERS, TRAILERS_ONLY, Pair, feed, plain
-from support.yardstick import traced
 
 pytestmark = pytest.mark.once
 

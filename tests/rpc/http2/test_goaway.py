@@ -91,7 +91,7 @@ def test_streams_above_goaway_last_stream_id_fail_as_unprocessed():
 
 
 def test_error_goaway_is_reported_with_code_and_debug_data():
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     stream_id = client.open_stream(REQUEST)
     events = client.receive_data(raw.settings() + raw.goaway(0, raw.ENHANCE_YOUR_CALM, b"too_many_pings"))
     assert events[1:] == [
@@ -145,7 +145,7 @@ def test_a_server_sends_the_same_goaway_once():
 
 
 def test_error_goaway_is_sent_even_after_a_graceful_one():
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1))
     server.goaway()
     server.goaway(raw.ENHANCE_YOUR_CALM, b"too_many_pings")
@@ -165,7 +165,7 @@ def test_client_goaway_names_stream_zero_and_lets_its_calls_finish():
 
 
 def test_failed_connection_sends_one_goaway_and_nothing_more():
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings() + raw.window_update(0, 0))
     server.goaway()
     server.drain()

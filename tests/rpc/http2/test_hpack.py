@@ -492,7 +492,7 @@ def test_header_block_split_over_tiny_continuations_is_reassembled():
 
 
 def test_hpack_table_stays_in_sync_across_ignored_and_reset_streams():
-    server = Connection(client=False)
+    server = H2Connection(client=False)
     encoder = hpack.Encoder()
 
     def request(stream_id, *more):

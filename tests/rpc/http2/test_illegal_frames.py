@@ -375,7 +375,7 @@ def test_frames_up_to_our_announced_max_frame_size_are_accepted():
 @given(st.lists(st.integers(0, 40).map(lambda number: 2 * number + 1), min_size=1, max_size=25))
 def test_headers_on_a_skipped_stream_id_are_a_connection_error(numbers):
     """RFC 9113 §5.1.1: an id that was passed over is a connection error; one that was used may still get trailers."""
-    connection = Connection(client=False)
+    connection = H2Connection(client=False)
     connection.receive_data(raw.PREFACE + raw.settings())
     used = set()
     for number in numbers:
@@ -393,7 +393,7 @@ def test_headers_on_a_skipped_stream_id_are_a_connection_error(numbers):
 
 
 def test_only_the_last_64_stream_id_gaps_are_tracked():
-    connection = Connection(client=False)
+    connection = H2Connection(client=False)
     connection.receive_data(raw.PREFACE + raw.settings())
     for number in range(1, 4_001, 4):
         connection.receive_data(raw.headers(number, end=True))

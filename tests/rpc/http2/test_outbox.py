@@ -111,7 +111,7 @@ def test_the_connection_window_is_shared_in_turns():
 
 
 def test_stream_with_a_closed_window_does_not_block_other_streams():
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     client.receive_data(raw.settings() + raw.window_update(0, 2**20))
     blocked, free = client.open_stream(REQUEST), client.open_stream(REQUEST)
     client.send_message(blocked, bytes(65_530))
@@ -134,7 +134,7 @@ def streams_alive():
 @pytest.mark.slow
 @pytest.mark.cpython
 def test_streams_reset_while_blocked_on_the_window_are_freed():
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     client.receive_data(raw.settings())
     first = client.open_stream(REQUEST)
     client.send_message(first, bytes(65_530))
@@ -155,7 +155,7 @@ def test_streams_reset_while_blocked_on_the_window_are_freed():
 @pytest.mark.slow
 @pytest.mark.cpython
 def test_streams_once_blocked_on_the_window_are_freed_when_done():
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     client.receive_data(raw.settings())
     before = streams_alive()
     streams = [client.open_stream(REQUEST) for _ in range(10)]
@@ -273,7 +273,7 @@ def test_a_half_close_with_nothing_left_is_an_empty_frame():
 
 
 def test_new_connection_queues_preface_settings_and_window_update():
-    client, server = Connection(client=True), Connection(client=False)
+    client, server = H2Connection(client=True), H2Connection(client=False)
     assert client.wants_write
     assert server.wants_write
     hello = client.data_to_send()

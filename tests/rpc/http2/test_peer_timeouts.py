@@ -27,7 +27,7 @@ def failure_of(events):
 
 
 def test_peer_timeouts_default_to_10_10_20_and_60_seconds():
-    assert PatienceSettings(handshake=10, frame=10, acknowledgement=20, stall=60) == SETTINGS
+    assert PeerTimeoutSettings(handshake=10, frame=10, acknowledgement=20, stall=60) == SETTINGS
 
 
 @pytest.mark.parametrize("name", ["handshake", "frame", "acknowledgement", "stall"])
@@ -47,7 +47,7 @@ HELLOS = {
 
 @pytest.mark.parametrize("name", HELLOS)
 def test_connection_ends_if_no_settings_arrive_within_ten_seconds(name):
-    connection, timeouts = watched(Connection(client=False), born=5.0)
+    connection, timeouts = watched(H2Connection(client=False), born=5.0)
     connection.tick(6.0)
     connection.receive_data(HELLOS[name])
     assert timeouts.due(6.0) == 15.0
@@ -201,7 +201,7 @@ def test_stall_timeout_restarts_when_a_flushed_stream_blocks_again():
 
 
 def test_stall_resets_count_toward_the_reset_limit():
-    _, timeouts = blocked(8, connection=Connection(client=False, limits=FloodLimits(resets=5)))
+    _, timeouts = blocked(8, connection=H2Connection(client=False, limits=FloodLimits(resets=5)))
     timeouts.check(0.0)
     events = timeouts.check(60.0)
     assert sorted(event.stream_id for event in events if isinstance(event, StreamFailed)) == list(range(1, 17, 2))

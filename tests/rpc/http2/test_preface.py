@@ -49,18 +49,18 @@ def failure(connection, data, chunk, *, eof=False):
 @pytest.mark.parametrize("chunk", [None, 1, 5])
 @pytest.mark.parametrize("data", HTTP_CLIENTS)
 def test_preface_error_identifies_an_http1_client(data, chunk):
-    assert "the client speaks HTTP/1" in failure(Connection(client=False), data, chunk)
+    assert "the client speaks HTTP/1" in failure(H2Connection(client=False), data, chunk)
 
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
 def test_preface_error_identifies_a_tls_client(chunk):
-    assert "the client speaks TLS" in failure(Connection(client=False), TLS_HELLO, chunk)
+    assert "the client speaks TLS" in failure(H2Connection(client=False), TLS_HELLO, chunk)
 
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
 @pytest.mark.parametrize("data", OTHERS)
 def test_preface_error_quotes_the_first_bytes_of_an_unknown_client(data, chunk):
-    text = failure(Connection(client=False), data, chunk)
+    text = failure(H2Connection(client=False), data, chunk)
     assert re.search(r"client.*first bytes", text)
     assert repr(data[:4])[2:-1] in text
 
@@ -85,7 +85,7 @@ def test_preface_error_identifies_a_tls_server(chunk):
     "data", [SSH, bytes(50), b"220 mail.example.com ESMTP\r\n", raw.PREFACE, raw.ping(), raw.goaway(0)]
 )
 def test_preface_error_quotes_the_first_bytes_of_an_unknown_server(data, chunk):
-    text = failure(Connection(client=True), data, chunk)
+    text = failure(H2Connection(client=True), data, chunk)
     assert re.search(r"server.*first bytes", text)
     assert repr(data[:9])[2:-1] in text
 
@@ -94,7 +94,7 @@ def test_preface_error_quotes_the_first_bytes_of_an_unknown_server(data, chunk):
 def test_the_first_frame_of_a_client_is_settings(frame):
     """RFC 9113 §3.4: the preface is followed by a SETTINGS frame, which is no acknowledgement."""
     for chunk in (None, 1):
-        text = failure(Connection(client=False), raw.PREFACE + frame, chunk)
+        text = failure(H2Connection(client=False), raw.PREFACE + frame, chunk)
         assert "must be SETTINGS" in text
 
 
@@ -109,7 +109,7 @@ def test_eof_inside_the_client_preface_is_reported_as_truncation(size):
 
 @pytest.mark.parametrize("size", range(1, 9))
 def test_eof_inside_the_server_preface_is_reported_as_truncation(size):
-    connection = Connection(client=True)
+    connection = H2Connection(client=True)
     connection.receive_data(raw.settings((3, 1))[:size])
     [failed] = connection.receive_eof()
     assert "middle of a frame" in str(failed.error) or "before the server's SETTINGS" in str(failed.error)
@@ -124,7 +124,7 @@ def test_eof_before_any_byte_is_not_an_error():
 
 
 def test_first_settings_frame_marks_peer_settings_as_received():
-    connection = Connection(client=True)
+    connection = H2Connection(client=True)
     assert not connection.peer.received
     [event] = connection.receive_data(raw.settings((3, 5)))
     assert event == SettingsReceived(first=True)

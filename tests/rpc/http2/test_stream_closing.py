@@ -325,7 +325,7 @@ def test_request_trailers_end_a_request():
 
 
 def test_response_without_trailers_emits_headers_and_stream_ended():
-    client = Connection(client=True)
+    client = H2Connection(client=True)
     stream_id = client.open_stream(REQUEST)
     headers = [(":status", "502"), ("content-type", "application/grpc")]
     events = client.receive_data(raw.settings() + raw.headers(stream_id, headers) + raw.data(stream_id, b"", end=True))

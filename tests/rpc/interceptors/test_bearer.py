@@ -15,10 +15,10 @@ from orbit_net.interceptors import BearerAuthentication, BearerToken, CallLoggin
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
-from support.endings import Halfmade
 from support.memory import in_memory
 from support.rawpeer import raw_client, request_headers, scripted
 from support.settle import assert_no_leaks, connections_of
+from support.user_errors import Halfmade
 
 pytestmark = pytest.mark.anyio
 

@@ -16,9 +16,9 @@ from orbit_net.testing import MemoryNetwork, virtual_time
 from orbit_net.transactions import Commit, GrpcTransactionMessageSender, TransactionId, TransactionNode
 from support.cluster import FAST, cluster, owned_by
 from support.echo import Echo, EchoStub, RawCodec
-from support.listening import counting
-from support.patience import HANG
+from support.recording_interceptors import counting
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

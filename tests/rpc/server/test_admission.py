@@ -14,8 +14,8 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.server import ConnectionLimits, Server, ServerSettings
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import memory_pair
-from support.patience import HANG
 from support.settle import connections_of, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -10,9 +10,9 @@ from orbit_net._rpc.http2 import WireSettings
 from orbit_net.server import PeerTimeoutSettings, ServerSettings
 from support.echo import Echo
 from support.memory import in_memory
-from support.patience import HANG
 from support.rawpeer import raw_client, request_headers
 from support.settle import assert_no_leaks, connections_of, turns, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

@@ -11,8 +11,8 @@ from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 from support.echo import Echo
-from support.listening import counting, tracing
 from support.memory import in_memory
+from support.recording_interceptors import counting, tracing
 from support.settle import assert_no_leaks, until
 
 pytestmark = pytest.mark.anyio

@@ -19,8 +19,8 @@ from orbit_net.server import Server, stop_on_signals
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import MemoryConnector, in_memory
-from support.patience import HANG
 from support.settle import assert_no_leaks, connections_of, turns, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

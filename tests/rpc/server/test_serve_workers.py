@@ -23,7 +23,7 @@ from orbit_net.server import Server, serve_workers
 from orbit_net.status import Status
 from support import worker_program
 from support.echo import EchoStub, RawCodec
-from support.patience import HANG
+from support.timeouts import HANG
 
 FAR = 3_600
 

@@ -8,7 +8,7 @@ from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

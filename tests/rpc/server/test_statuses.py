@@ -7,7 +7,7 @@ import pytest
 from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError
 
-from orbit_net._rpc.server.status_details import StatusDetailsEncoder
+from orbit_net._rpc.server.grpclib_events import ServerEvents
 from orbit_net.client import Channel
 from orbit_net.details import BadRequest, ErrorInfo, RetryInfo, StatusDetailsCodec
 from orbit_net.errors import EncodeError, LocalProtocolError, OrbitError, RpcError
@@ -382,27 +382,27 @@ class Fixed:
 
 def test_absent_status_details_bypass_the_codec():
     codec = Fixed(b"")
-    assert StatusDetailsEncoder(codec).encode(Status.ABORTED, "text", None) is None
-    assert StatusDetailsEncoder().encode(Status.ABORTED, "text", None) is None
+    assert ServerEvents(codec).encode_details(Status.ABORTED, "text", None) is None
+    assert ServerEvents().encode_details(Status.ABORTED, "text", None) is None
     assert codec.given == []
 
 
 def test_bytes_details_are_sent_unchanged_without_a_custom_codec():
-    encoder = StatusDetailsEncoder()
-    assert encoder.encode(Status.ABORTED, None, b"\x08\x0a") == b"\x08\x0a"
+    encoder = ServerEvents()
+    assert encoder.encode_details(Status.ABORTED, None, b"\x08\x0a") == b"\x08\x0a"
     messages = [BadRequest()]
     expected = StatusDetailsCodec().encode(Status.ABORTED, "text", messages)
-    assert encoder.encode(Status.ABORTED, "text", messages) == expected
-    assert encoder.encode(Status.ABORTED, None, b"\x08\x0a") == b"\x08\x0a"
+    assert encoder.encode_details(Status.ABORTED, "text", messages) == expected
+    assert encoder.encode_details(Status.ABORTED, None, b"\x08\x0a") == b"\x08\x0a"
 
 
 def test_custom_details_codec_also_receives_bytes_details():
     codec = Fixed(b"made")
-    encoder = StatusDetailsEncoder(codec)
-    assert encoder.encode(Status.ABORTED, "text", b"given") == b"made"
+    encoder = ServerEvents(codec)
+    assert encoder.encode_details(Status.ABORTED, "text", b"given") == b"made"
     assert codec.given == [(Status.ABORTED, "text", b"given")]
 
 
 def test_details_codec_returning_non_bytes_raises_encode_error():
     with pytest.raises(EncodeError, match="str, not bytes"):
-        StatusDetailsEncoder(Fixed("text")).encode(Status.ABORTED, None, ["x"])
+        ServerEvents(Fixed("text")).encode_details(Status.ABORTED, None, ["x"])

@@ -25,10 +25,10 @@ from orbit_net.errors import RpcError
 from orbit_net.server import Server
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
-from support.endings import Halfmade, Speechless
 from support.memory import HANG, MemoryConnector
-from support.patience import until_begun
 from support.settle import assert_no_leaks, turns, until
+from support.timeouts import until_begun
+from support.user_errors import Halfmade, Speechless
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

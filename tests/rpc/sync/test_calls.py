@@ -22,7 +22,7 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 from support.blocking import BlockingEchoStub, serving
 from support.echo import Echo, EchoStub, RawCodec
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

@@ -18,8 +18,8 @@ from orbit_net._rpc.sync.loops import MAIN, numbered
 from orbit_net.errors import ConfigurationError
 from support.blocking import BlockingEchoStub, serving
 from support.echo import Echo, RawCodec
-from support.patience import HANG
 from support.programs import output_of
+from support.timeouts import HANG
 
 needs_alarms = pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="not applicable: no alarms here")
 

@@ -9,7 +9,7 @@ import pytest
 
 from orbit_net._rpc.sync.loops import loop_thread
 from orbit_net._rpc.sync.threads import _MAX_WORKERS, _Executor, _LoopState
-from support.patience import HANG
+from support.timeouts import HANG
 
 
 def test_executor_queues_jobs_beyond_its_threads():

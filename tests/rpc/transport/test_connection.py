@@ -11,9 +11,9 @@ from orbit_net.errors import ConnectionLost, InternalError, RemoteProtocolError
 from orbit_net.net import Connection
 from orbit_net.status import Status
 from support.memory import memory_pair
-from support.patience import HANG
 from support.rawpeer import RawPeer, message, request_headers
 from support.settle import turns, until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

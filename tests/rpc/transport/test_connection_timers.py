@@ -138,7 +138,7 @@ async def test_server_keepalive_closes_an_unresponsive_idle_connection(link):
 
 
 async def test_idle_client_closes_with_a_graceful_goaway(link):
-    connection, peer = link(client=True, life=LifeSettings(max_idle=20))
+    connection, peer = link(client=True, life=ConnectionAgeSettings(max_idle=20))
     await started(connection, peer)
     goaway = await peer.read(GoAwayFrame)
     assert (goaway.error_code, goaway.additional_data) == (0, b"max_idle")
@@ -160,7 +160,7 @@ async def test_a_client_with_calls_is_not_idle(link):
 
 
 async def test_server_drains_a_connection_at_max_idle(link):
-    connection, peer = link(client=False, keepalive=SERVER, life=LifeSettings(max_idle=20))
+    connection, peer = link(client=False, keepalive=SERVER, life=ConnectionAgeSettings(max_idle=20))
     await started(connection, peer)
     first, last = await peer.read(GoAwayFrame), await peer.read(GoAwayFrame)
     assert (first.last_stream_id, first.additional_data) == (2**31 - 1, b"max_idle")
@@ -184,7 +184,7 @@ async def test_idleness_of_a_server_begins_when_the_last_call_has_ended(link):
 
 
 async def test_connection_at_max_age_lets_its_calls_finish(link):
-    connection, peer = link(client=False, keepalive=SERVER, life=LifeSettings(max_age=20))
+    connection, peer = link(client=False, keepalive=SERVER, life=ConnectionAgeSettings(max_age=20))
     await started(connection, peer)
     await peer.send(peer.headers(1, request_headers(), end=True))
     assert (await peer.read(GoAwayFrame)).additional_data == b"max_age"
@@ -198,7 +198,7 @@ async def test_connection_at_max_age_lets_its_calls_finish(link):
 
 
 async def test_calls_open_after_the_age_grace_fail_as_unavailable(link):
-    connection, peer = link(client=False, keepalive=SERVER, life=LifeSettings(max_age=20, age_grace=50))
+    connection, peer = link(client=False, keepalive=SERVER, life=ConnectionAgeSettings(max_age=20, age_grace=50))
     await started(connection, peer)
     await peer.send(peer.headers(1, request_headers()))
     await peer.read(GoAwayFrame)
@@ -221,7 +221,7 @@ async def test_a_drain_ends_without_an_answer_to_its_ping(link):
 
 
 async def test_silent_peer_gets_goaway_after_the_handshake_timeout(link):
-    connection, peer = link(client=False, keepalive=SERVER, patience=PatienceSettings(handshake=10))
+    connection, peer = link(client=False, keepalive=SERVER, patience=PeerTimeoutSettings(handshake=10))
     frames = await peer.until_closed()
     assert frames[-1].additional_data == b"no SETTINGS within 10 s"
     assert "no SETTINGS" in str(connection.error)
@@ -268,7 +268,7 @@ async def test_goaway_is_flushed_despite_a_local_stall_past_the_flush_timeout(be
 
 
 async def test_missing_settings_ack_gets_goaway_settings_timeout(link):
-    _, peer = link(client=False, keepalive=SERVER, patience=PatienceSettings(acknowledgement=20))
+    _, peer = link(client=False, keepalive=SERVER, patience=PeerTimeoutSettings(acknowledgement=20))
     await peer.send(PREFACE, SettingsFrame(0))
     assert (await peer.read(GoAwayFrame)).error_code == 4
     await peer.until_closed()
@@ -291,7 +291,7 @@ async def test_idle_connection_runs_no_timer_checks_until_data_arrives(link, cli
 
 @pytest.mark.parametrize("rest", [0, 3_600])
 async def test_unfinished_header_block_times_out_even_after_long_idleness(link, rest):
-    connection, peer = link(client=False, keepalive=SERVER, patience=PatienceSettings(frame=10))
+    connection, peer = link(client=False, keepalive=SERVER, patience=PeerTimeoutSettings(frame=10))
     await started(connection, peer)
     await anyio.sleep(rest)
     frame = peer.headers(1, request_headers())
@@ -303,7 +303,7 @@ async def test_unfinished_header_block_times_out_even_after_long_idleness(link, 
 
 @pytest.mark.parametrize("rest", [0, 3_600])
 async def test_stalled_stream_is_reset_while_its_neighbor_continues(link, rest):
-    patience = PatienceSettings(stall=60)
+    patience = PeerTimeoutSettings(stall=60)
     _, peer = link(client=False, keepalive=SERVER, patience=patience)
     await peer.begin(INITIAL_WINDOW_SIZE=0)
     await anyio.sleep(rest)
@@ -378,7 +378,7 @@ class Watched:
         self.connection = Connection(
             ours,
             client=client,
-            upkeep=UpkeepSettings(keepalive=keepalive, life=LifeSettings(max_idle=IDLE)),
+            upkeep=UpkeepSettings(keepalive=keepalive, life=ConnectionAgeSettings(max_idle=IDLE)),
             on_request=self.calls.append,
             on_change=self._on_change,
         )
@@ -595,7 +595,7 @@ async def test_idle_server_connection_wakes_to_answer_a_request(resting):
     [(client, end) for client in (True, False) for end in ("close", "idle", "eof")] + [(False, "drain")],
 )
 async def test_idle_connection_still_ends_on_close_drain_eof_or_max_idle(resting, client, end):
-    life = LifeSettings(max_idle=5 * REST) if end == "idle" else LifeSettings()
+    life = ConnectionAgeSettings(max_idle=5 * REST) if end == "idle" else ConnectionAgeSettings()
     one = await resting(client=client, life=life)
     match end:
         case "close":

@@ -17,7 +17,7 @@ from orbit_net.net import SocketStream, TcpAddress, UnixAddress, connect
 from orbit_net.server import ServerSettings
 from support.echo import running
 from support.loops import THREE_LOOPS
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, THREE_LOOPS]
 

@@ -12,7 +12,7 @@ from orbit_net._rpc.transport.tunnel import connect_through
 from orbit_net.errors import ConnectError
 from support.checkpoints import at_every_checkpoint
 from support.connect_proxy import OPENED, TunnelProxy, proxy
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

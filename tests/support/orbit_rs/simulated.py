@@ -21,8 +21,8 @@ from orbit_net.raft import (
 )
 from support.orbit_rs.raft import OrbitRsRaft
 from support.simulation.raft.cluster import Cluster
-from support.simulation.raft.conversation import Conversation
 from support.simulation.raft.member import Member
+from support.simulation.raft.peer_stream import Conversation
 
 __all__ = ["MixedCluster", "OrbitRsMember", "SimulatedOrbitRs"]
 

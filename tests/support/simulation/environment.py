@@ -108,7 +108,7 @@ def environment(world):
         mock.patch.object(os, "urandom", world.random.randbytes),
         mock.patch.object(random, "_urandom", world.random.randbytes),
         mock.patch.object(random.Random, "seed", seed),
-        mock.patch("orbit_net._rpc.client.channel._RANDOM", random.SystemRandom()),  # not that of support.chance
+        mock.patch("orbit_net._rpc.client.channel._RANDOM", random.SystemRandom()),  # not that of support.seeding
         mock.patch.object(logger, "handlers", [_Log(world)]),
         mock.patch.object(logger, "propagate", new=False),
     ):

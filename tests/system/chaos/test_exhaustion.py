@@ -7,8 +7,8 @@ import anyio
 import pytest
 from hyperframe.frame import GoAwayFrame, RstStreamFrame
 
+from support.flood_target import Victim
 from support.rawpeer import message, request_headers
-from support.victims import Victim
 
 pytestmark = [pytest.mark.anyio, pytest.mark.stress]
 

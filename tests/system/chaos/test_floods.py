@@ -34,10 +34,10 @@ from hyperframe.frame import (
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.status import Status
+from support.cpu_limits import within
 from support.echo import RawCodec
-from support.patience import HANG
 from support.rawpeer import HELLO, PREFACE, RawPeer, message, request_headers
-from support.yardstick import within
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.stress]
 

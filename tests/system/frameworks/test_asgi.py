@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from support.patience import HANG
 from support.rawpeer import message
+from support.timeouts import HANG
 from support.web import envelopes
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]

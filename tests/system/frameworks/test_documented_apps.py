@@ -16,7 +16,7 @@ import pytest
 from orbit_net import sync
 from orbit_net.health import OrbitHealthService
 from support.etcd_server import free_ports
-from support.patience import HANG
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from support.chance import fix_chance
+from support.seeding import seed_randomness
 from support.simulation import Broken
 from support.simulation.actors.bugs import BUGS, STATIC
 from support.simulation.actors.durable.bugs import DURABLE_BUGS, UNFENCED
@@ -47,7 +47,7 @@ def test_actor_simulation_is_deterministic_across_processes():
 def test_actor_simulation_does_not_depend_on_the_suites_seed(monkeypatch):
     """``make sim-actors`` replays a failure without that seed."""
     first = simulate(9, 8).world
-    fix_chance(monkeypatch, "another test")
+    seed_randomness(monkeypatch, "another test")
     second = simulate(9, 8).world
     assert (first.turns, first.story(400)) == (second.turns, second.story(400))
 

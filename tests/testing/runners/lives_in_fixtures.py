@@ -3,8 +3,8 @@
 import anyio
 import pytest
 
-from support.lives import LIVES
 from support.loops import LOOPS
+from support.resources import LIVES
 
 
 @pytest.fixture(params=LOOPS)

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from support.lives import LIVES
-from support.patience import HANG
 from support.pytest_run import RUNNERS, passed
+from support.resources import LIVES
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
+from benchmarks.chart import svg
 from benchmarks.machine import Machine
-from benchmarks.picture import svg
 from benchmarks.report import Ratio, Report
 from benchmarks.rounds import Plan, Sample
 from benchmarks.tables import CALLS

@@ -13,12 +13,12 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpclib.const import Cardinality, Handler
 
 from orbit_net import sync
-from orbit_net._tools.cli.wire_codec import WireCodec
+from orbit_net._tools.cli.connection import WireCodec
 from orbit_net.cli import main
 from orbit_net.reflection import Reflection
 from orbit_net.server import Service
 from support.library import LIBRARY_PROTO, library
-from support.patience import HANG
+from support.timeouts import HANG
 
 LIBRARY = "library.v1.Library"
 

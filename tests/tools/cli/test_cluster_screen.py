@@ -8,14 +8,14 @@ import pytest
 from rich.console import Console
 
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
-from orbit_net._tools.cli.cluster.keyboard import keys_in
 from orbit_net._tools.cli.cluster.node_list import NodeList
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.overview import overview
 from orbit_net._tools.cli.cluster.picture import Picture, heading_line, table_lines
 from orbit_net._tools.cli.cluster.view import View
+from orbit_net._tools.cli.top import keys_in
 from orbit_net.proto.orbit.node import GetReportResponse, OpenTransactionReport, RaftReport, TransactionReport
-from support.operators import report
+from support.fake_nodes import report
 
 TARGETS = [f"10.0.0.{number}:7001" for number in (1, 2, 3)]
 

@@ -14,9 +14,9 @@ from orbit_net.client import Channel
 from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.proto.orbit.node import LatencyReport, MemberReport, NodePhase, TransactionReport
 from orbit_net.server import Server
-from support.operators import MadeUpNode, made_up_cluster, report
-from support.patience import HANG
+from support.fake_nodes import MadeUpNode, made_up_cluster, report
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 

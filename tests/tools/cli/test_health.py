@@ -11,8 +11,8 @@ from orbit_net._tools.cli import health
 from orbit_net.cli import main
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 from orbit_net.testing import virtual_time
-from support.patience import HANG
 from support.settle import stand_still
+from support.timeouts import HANG
 
 HEAVY = ["betterproto2", "click", "google", "json", "orbit_net.proto", "orbit_net.server", "pydantic", "rich", "typer"]
 """What would take a probe more time than it has."""

@@ -10,7 +10,6 @@ import sys
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.kv import read_txn
 from orbit_net.cli import main
 from support.etcd_server import BINARY, etcd
@@ -180,5 +179,5 @@ def test_kv_watch_prints_events_from_the_given_revision(cluster, orbit_net):
     ],
 )
 def test_invalid_txn_text_is_rejected_with_the_reason(text, reason):
-    with pytest.raises(Failure, match=reason):
+    with pytest.raises(CommandError, match=reason):
         read_txn(text.split("\n"))

@@ -4,10 +4,10 @@ import pytest
 from google.protobuf.any_pb2 import Any
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema import Schema, proto_text
-from orbit_net._tools.cli.schema.any_values import reveal
-from orbit_net._tools.cli.schema.files import DescriptorFiles, read_protos
+from orbit_net._tools.cli.schema.message_formats import reveal
+from orbit_net._tools.cli.schema.options import DescriptorFiles, read_protos
 
 pytestmark = pytest.mark.anyio
 

@@ -12,9 +12,9 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 
 from orbit_net.node import NodeConfig, OrbitNode
 from support.etcd_server import free_ports
-from support.operators import made_up_cluster
-from support.patience import HANG
+from support.fake_nodes import made_up_cluster
 from support.terminal import Terminal
+from support.timeouts import HANG
 
 # The command has its own event loop, so one loop is enough for the nodes.
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"]), pytest.mark.slow]

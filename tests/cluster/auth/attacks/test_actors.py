@@ -27,9 +27,9 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.cluster import FAST, Ledger, cluster, owned_by
-from support.outsiders import MIB, SECRET, answers_to, compressed, invocation, node_id, outsider
+from support.cpu_limits import cheap
 from support.settle import until
-from support.yardstick import cheap
+from support.untrusted_clients import MIB, SECRET, answers_to, compressed, invocation, node_id, outsider
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

@@ -23,12 +23,12 @@ from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.raft import Membership
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
-from support.patience import HANG
+from support.cpu_limits import cheap
+from support.raft_attacker import attacked
 from support.raftmembers import running
-from support.raftstranger import attacked
 from support.rawpeer import HELLO, RawPeer, message, request_headers
 from support.settle import until
-from support.yardstick import cheap
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

@@ -22,10 +22,10 @@ from orbit_net.proto.orbit.consensus import (
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.raft import Entry, Membership
 from orbit_net.security import ClusterSecret, ClusterSecurity
+from support.cpu_limits import traced
+from support.raft_attacker import Scene, attacked
 from support.raftmembers import running
-from support.raftstranger import Scene, attacked
 from support.settle import until
-from support.yardstick import traced
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 

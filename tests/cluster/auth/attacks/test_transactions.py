@@ -38,10 +38,10 @@ from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub,
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
 from orbit_net.transactions import ParticipantConfig, StateKind, TransactionId, TransactionOperation, VoteKind
-from support.patience import HANG
+from support.cpu_limits import cheap
 from support.settle import turns, until
+from support.timeouts import HANG
 from support.txnet import CURIOUS, account, bank, transfer
-from support.yardstick import cheap
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.usefixtures("virtual_time")]
 

@@ -37,7 +37,7 @@ from orbit_net.proto.orbit.transactions import (
 from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub, TransactionServiceStub
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
-from support.patience import HANG
+from support.timeouts import HANG
 from support.txnet import account, bank, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]

@@ -24,8 +24,8 @@ from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
 from support.fleet import FAST, fleet, ready, servers_only
 from support.memory import memory_pair
-from support.patience import HANG
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 

@@ -21,7 +21,7 @@ from orbit_net._rpc.transport.happy_eyeballs import HappyEyeballs, interleave, r
 from orbit_net.client import Connectivity, ResolvedEndpoint
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import TcpAddress, UnixAddress
-from support.yardstick import best, within
+from support.cpu_limits import best, within
 
 pytestmark = pytest.mark.once
 

@@ -21,7 +21,7 @@ from orbit_net.client import (
 )
 from orbit_net.errors import ConnectError
 from orbit_net.net import TcpAddress
-from support.yardstick import Stopwatch, best, traced, within
+from support.cpu_limits import Stopwatch, best, traced, within
 
 pytestmark = [pytest.mark.anyio, pytest.mark.stress]
 

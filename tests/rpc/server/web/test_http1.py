@@ -10,9 +10,9 @@ from orbit_net._rpc.server.web.http1 import _field_lines
 from orbit_net.errors import LocalProtocolError
 from orbit_net.server import ConnectionAgeSettings, ConnectionLimits, Server, ServerSettings
 from orbit_net.testing import virtual_time
-from support.patience import HANG
 from support.rawpeer import message
 from support.settle import turns, until
+from support.timeouts import HANG
 from support.web import JSON, Http1Client, Http2Client, Notes, Text, web_client
 
 pytestmark = pytest.mark.anyio

@@ -14,8 +14,8 @@ from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.orbit import shared
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
 from orbit_net.server import Server, ServerSettings
-from support.patience import until_begun
 from support.settle import assert_no_leaks
+from support.timeouts import until_begun
 
 pytestmark = pytest.mark.anyio
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from support.simulation.actors.calm import Calm
 from support.simulation.actors.clients import Clients
+from support.simulation.actors.convergence import Calm
 from support.simulation.actors.database import Database
 from support.simulation.actors.etcd import Etcd
+from support.simulation.actors.faults import Troubles
 from support.simulation.actors.ledger import Ledger
 from support.simulation.actors.member import Member
-from support.simulation.actors.troubles import Troubles
 from support.simulation.actors.variant import Variant
 from support.simulation.clock import Clock
 from support.simulation.world import World

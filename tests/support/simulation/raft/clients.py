@@ -5,7 +5,7 @@ from __future__ import annotations
 from orbit_net.errors import NotLeader, ProposalDropped, RaftError, StorageError
 from orbit_net.raft import UserCommand
 from support.simulation.broken import Broken
-from support.simulation.linear import Operation, is_linearizable
+from support.simulation.linearizability import Operation, is_linearizable
 from support.simulation.raft.registers import Refused
 
 __all__ = ["Clients"]

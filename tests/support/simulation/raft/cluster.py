@@ -11,9 +11,9 @@ from orbit_net.raft import DurableStorage, Membership
 from support.simulation.broken import Broken
 from support.simulation.faults import Faults
 from support.simulation.raft.clients import Clients
+from support.simulation.raft.faults import Troubles
 from support.simulation.raft.ledger import Ledger
 from support.simulation.raft.member import Member
-from support.simulation.raft.troubles import Troubles
 from support.simulation.raft.variant import Variant
 from support.simulation.world import World
 

@@ -16,10 +16,10 @@ from orbit_net.raft import (
     VoteResponse,
 )
 from support.simulation.broken import Broken
-from support.simulation.raft.conversation import Conversation
+from support.simulation.raft.checked_storage import Witness
 from support.simulation.raft.observer import Observer
+from support.simulation.raft.peer_stream import Conversation
 from support.simulation.raft.registers import Registers
-from support.simulation.raft.witness import Witness
 
 __all__ = ["Member"]
 

@@ -6,8 +6,8 @@ import json
 
 from orbit_net.raft import Role
 from support.simulation.broken import Broken
-from support.simulation.raft.hearing import Hearing
 from support.simulation.raft.ledger import is_majority
+from support.simulation.raft.peer_contact import Hearing
 
 __all__ = ["Observer"]
 

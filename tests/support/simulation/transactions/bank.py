@@ -13,9 +13,9 @@ from support.simulation.faults import Faults
 from support.simulation.network import Conditions
 from support.simulation.transactions.accounts import account
 from support.simulation.transactions.clients import Clients
+from support.simulation.transactions.faults import Troubles
 from support.simulation.transactions.ledger import Ledger
 from support.simulation.transactions.member import Member
-from support.simulation.transactions.troubles import Troubles
 from support.simulation.transactions.variant import Variant
 from support.simulation.world import World
 

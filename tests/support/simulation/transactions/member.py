@@ -23,8 +23,8 @@ from orbit_net.transactions import (
 from support.simulation.broken import Broken
 from support.simulation.transactions.accounts import Account, account
 from support.simulation.transactions.calls import Calls
+from support.simulation.transactions.checked_logs import DecisionWitness, VoteWitness
 from support.simulation.transactions.streams import pool_of, serving
-from support.simulation.transactions.witness import DecisionWitness, VoteWitness
 
 __all__ = ["Member"]
 

@@ -12,8 +12,8 @@ from support.simulation.actors.cluster import Cluster
 from support.simulation.actors.durable.ledger import Ledger
 from support.simulation.actors.durable.store import RemoteStore
 from support.simulation.actors.durable.wallet import Wallet
+from support.simulation.actors.faults import Troubles
 from support.simulation.actors.member import Member
-from support.simulation.actors.troubles import Troubles
 from support.simulation.broken import Broken
 
 __all__ = ["DurableCluster"]

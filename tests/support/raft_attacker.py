@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
-from support.patience import HANG
 from support.raftmembers import running
 from support.settle import until
+from support.timeouts import HANG
 
 __all__ = ["Scene", "attacked"]
 

@@ -7,13 +7,13 @@ import os
 import sys
 from random import Random
 
-__all__ = ["SEED", "fix_chance"]
+__all__ = ["SEED", "seed_randomness"]
 
 SEED = os.environ.get("TEST_ORBIT_NET_SEED", "0")
 """Of the whole run; ``make flaky`` has another one for each."""
 
 
-def fix_chance(monkeypatch, name):
+def seed_randomness(monkeypatch, name):
     """Let each source of chance that the library makes for itself follow from :data:`SEED` and ``name``."""
     source, seed = Random(f"{SEED} {name}"), Random.seed
 

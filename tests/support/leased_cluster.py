@@ -13,7 +13,7 @@ from orbit_net.messaging import ActorNode, LinkSettings, current_invocation
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork, virtual_time
-from support.cable import Cable
+from support.breakable_link import Cable
 from support.etcd_double import EtcdDouble
 
 LEASE = 10

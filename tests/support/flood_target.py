@@ -9,10 +9,10 @@ from pathlib import Path
 import anyio
 
 from orbit_net.client import Channel
+from support.cpu_limits import within
 from support.echo import EchoStub, RawCodec
-from support.patience import HANG
 from support.rawpeer import RawPeer
-from support.yardstick import within
+from support.timeouts import HANG
 
 TESTS = Path(__file__).parents[1]
 MOST_CPU = 1.0
