@@ -1,8 +1,8 @@
-"""Runs three nodes as processes, has customers use them, kills one, restarts all, and tells what happens."""
+"""Run three nodes under load, kill the leader, restart all nodes, and verify that no call is lost."""
 
 import sys
 
-from demonstration.play import main
+from demonstration.command import main
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -1,1 +1,1 @@
-"""The demo: ``play`` begins and ends it, ``story`` is what happens, ``shop`` is what the nodes run."""
+"""The demo: ``command`` is the entry point, ``scenario`` has the steps, and ``shop`` is the nodes' application."""

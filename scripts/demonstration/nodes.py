@@ -1,4 +1,4 @@
-"""The nodes of the demo: processes of ``orbit-net serve``, their files, and what they say of themselves."""
+"""The demo's ``orbit-net serve`` processes, with their configuration and status."""
 
 from __future__ import annotations
 
@@ -21,41 +21,41 @@ from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.orbit.node import GetReportRequest, RaftReport
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 
-from .expectation import Surprise, expected
+from .checks import DemoError, waiting_for
 
 LOOPS: Final = {"a": "asyncio", "b": "trio", "c": "asyncio"}
 """The nodes, and the event loop of each."""
 
-_FILE: Final = """\
+_CONFIG: Final = """\
 [node]
 name = "{name}"
-data = "{name}"                     # a folder beside this file: what must survive a crash
-raft = true                    # a majority of the nodes agrees on what is written
+data = "{name}"                     # data folder, relative to this file
+raft = true                    # replicate writes with Raft
 
 [peers]
 {peers}
 
 [directory]                    # stores the actors' placement and state
 {directory}
-lease = 5                      # seconds until a silent node is taken for dead
+lease = 5                      # seconds until an unresponsive node is considered dead
 
-[raft]                         # a demo shares its machine with other work
+[raft]                         # long timeouts, for a busy machine
 election_timeout = [0.5, 1.0]
 heartbeat_interval = "100ms"
 """
 _PAUSE: Final = 0.05
-"""Seconds between two questions to another process: asking is the only way to know."""
+"""Seconds between polls of a node."""
 
 
 def new_channel(target: str) -> Channel:
-    """Return a channel to a node that may be away, and is found as soon as it is back."""
+    """Return a channel with a short backoff, which reconnects quickly after a restart."""
     return Channel(
         target, settings=ChannelSettings(connect_timeout=2.0, backoff=BackoffPolicy(initial=0.05, maximum=0.2))
     )
 
 
 class Nodes:
-    """The processes and a channel to each; ``endpoint`` is that of an etcd, if that is the directory."""
+    """The node processes and a channel to each. ``endpoint`` is etcd's address, if etcd is the directory."""
 
     def __init__(self, folder: Path, endpoint: str | None = None) -> None:
         self.targets = dict(zip(LOOPS, _free_addresses(len(LOOPS)), strict=True))
@@ -68,7 +68,7 @@ class Nodes:
         peers = "\n".join(f'{name} = "{target}"' for name, target in self.targets.items())
         directory = 'kind = "raft"' if endpoint is None else f'kind = "etcd"\nendpoints = ["{endpoint}"]'
         for name in LOOPS:
-            text = _FILE.format(name=name, peers=peers, directory=directory)
+            text = _CONFIG.format(name=name, peers=peers, directory=directory)
             (folder / f"{name}.toml").write_text(text, "utf-8")
 
     async def __aenter__(self) -> Self:
@@ -82,7 +82,7 @@ class Nodes:
         await self._stack.aclose()
 
     def start(self, name: str) -> None:
-        """Start a node; it goes on from its folder."""
+        """Start a node, which recovers any state from its data folder."""
         command = ["serve", "shop:application", "--config", f"{name}.toml", "--loop", LOOPS[name]]
         with (self._folder / f"{name}.log").open("a", encoding="utf-8") as log:
             self._processes.start(
@@ -90,25 +90,25 @@ class Nodes:
             )
 
     async def wait_ready(self, name: str) -> None:
-        """Wait until a node says that it can work."""
+        """Wait until a node passes its readiness check."""
         health = HealthStub(self._channels[name])
         request = HealthCheckRequest(service="readiness")
-        with expected(f"node {name} to be ready"):
+        with waiting_for(f"node {name} to be ready"):
             while True:
                 if (code := self._processes.code(name)) is not None:
-                    raise Surprise(f"node {name} to run, and not to end with exit code {code}")
+                    raise DemoError(f"node {name} exited during startup with status {code}")
                 try:
-                    answer = await health.check(request, timeout=2.0)
+                    response = await health.check(request, timeout=2.0)
                 except RpcError:
                     pass  # the node is not listening yet
                 else:
-                    if answer.status == HealthCheckResponseServingStatus.SERVING:
+                    if response.status == HealthCheckResponseServingStatus.SERVING:
                         return
                 await anyio.sleep(_PAUSE)
 
     async def leader(self, *, other_than: str = "") -> str:
-        """Wait until the nodes that run have a leader, and return its name."""
-        with expected("a leader"):
+        """Wait until a running node reports a leader, and return its name."""
+        with waiting_for("a leader"):
             while True:
                 for name in list(self._processes):
                     found = await self.report(name)
@@ -117,29 +117,29 @@ class Nodes:
                 await anyio.sleep(_PAUSE)
 
     async def report(self, name: str) -> RaftReport | None:
-        """Return what a node says of the log that the nodes share; None if it does not answer."""
+        """Return a node's Raft status, or None if it does not respond."""
         try:
             return (await OperatorServiceStub(self._channels[name]).get_report(GetReportRequest(), timeout=1.0)).raft
         except RpcError:
             return None
 
     def kill(self, name: str) -> None:
-        """End a node at once: SIGKILL."""
+        """Kill a node with SIGKILL."""
         self._processes.kill(name)
 
-    async def leave(self, name: str) -> None:
-        """Have a node leave, as an update does, and wait until it has."""
+    async def drain(self, name: str) -> None:
+        """Shut a node down gracefully with SIGTERM, and wait until it exits."""
         self._processes.signal(name, signal.SIGTERM)
-        with expected(f"node {name} to leave"):
+        with waiting_for(f"node {name} to drain"):
             code = await anyio.to_thread.run_sync(self._processes.wait, name, abandon_on_cancel=True)
         if code:
-            raise Surprise(f"node {name} to leave with exit code 0, and not {code}")
+            raise DemoError(f"node {name} exited after SIGTERM with status {code}")
 
 
 def _free_addresses(count: int) -> list[str]:
     """Return addresses that nothing listens on.
 
-    Their ports are below those that systems give to connections, for a node that was away has to find its own free.
+    The ports are below the ephemeral range, so that no outgoing connection takes one while its node restarts.
     """
     for first in (7001, *random.sample(range(10_001, 30_000, 10), 100)):
         ports = range(first, first + count)
@@ -150,4 +150,4 @@ def _free_addresses(count: int) -> list[str]:
             except OSError:
                 continue
         return [f"127.0.0.1:{port}" for port in ports]
-    raise Surprise(f"{count} free ports")
+    raise DemoError(f"failed to find {count} free ports")

@@ -37,7 +37,7 @@ def run_hello(programs: Path, folder: Path) -> None:
         while not _listens(path):
             assert server.poll() is None, "the server ended"
             assert time.monotonic() < deadline, "the server did not start"
-            time.sleep(0.01)  # another process: its socket is the only sign of life
+            time.sleep(0.01)  # the server is another process, so poll its socket
         client = subprocess.run(["python", "client.py"], capture_output=True, text=True, timeout=_TIMEOUT, **options)
         assert (client.returncode, client.stdout, client.stderr) == (0, "Hello, Ada\n", ""), client
         server.terminate()

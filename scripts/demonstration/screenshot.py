@@ -1,4 +1,4 @@
-"""The picture of ``orbit-net top`` that the documentation shows."""
+"""The screenshot of ``orbit-net top``: ``python scripts/demo.py --picture docs/top.svg``."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from orbit_net._tools.cli.cluster.view import KEYS
 
 _WIDTH: Final = 118
 _HEIGHT: Final = 27
-_FOREIGN: Final = re.compile(r"@font-face \{.*?\}\s*|Fira Code, |font-variant-east-asian: full-width;\s*", re.DOTALL)
-"""A font from the network, and what is made for it alone."""
+_WEB_FONT: Final = re.compile(r"@font-face \{.*?\}\s*|Fira Code, |font-variant-east-asian: full-width;\s*", re.DOTALL)
+"""The CSS of rich's web font."""
 
 
-def draw(screen: Screen, path: Path) -> None:
-    """Write a screen as an SVG that loads nothing from elsewhere: a font of the reader's will do."""
+def save_screenshot(screen: Screen, path: Path) -> None:
+    """Write a screen as an SVG that uses a local font and loads no external resources."""
     console = Console(
         file=io.StringIO(), record=True, force_terminal=True, color_system="truecolor", width=_WIDTH, height=_HEIGHT
     )
     console.print(Picture(screen, KEYS))
     drawn = console.export_svg(title="orbit-net top")
-    path.write_text(_FOREIGN.sub("", drawn), "utf-8")
+    path.write_text(_WEB_FONT.sub("", drawn), "utf-8")
