@@ -21,6 +21,9 @@ exclude_patterns = ["examples/greeter/generated"]
 
 myst_heading_anchors = 4
 autodoc_member_order = "bysource"
+maximum_signature_line_length = 100
+add_module_names = False
+toc_object_entries_show_parents = "hide"
 autodoc_preserve_defaults = True
 
 # Names such as Channel exist in several modules, so references to them are ambiguous.
@@ -45,6 +48,7 @@ def setup(app: Any) -> None:
             path.write_text(text, "utf-8")
     attributes.share()
     app.connect("source-read", _read)
+    app.connect("autodoc-process-bases", reference.hide_private_bases)
     app.connect("missing-reference", names.find)
 
 

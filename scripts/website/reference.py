@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
 import pkgutil
 import re
+from functools import cache
 from importlib import import_module
+from typing import Any, get_origin
+
+from . import bases
+from .sections import sections
 
 GROUPS = {
     "Calls": (
@@ -30,10 +36,8 @@ _PAGE = """# {module}
 
 ```{{eval-rst}}
 .. automodule:: {module}
-   :members: {members}
-   :show-inheritance:
 ```
-{elsewhere}"""
+{sections}{elsewhere}"""
 _INDEX = """# API reference
 
 These modules are public and covered by the [compatibility guarantees](../compatibility.md).
@@ -53,6 +57,7 @@ _GROUP = """## {caption}
 {pages}
 ```
 """
+_MODULE_PREFIX = re.compile(r"(?:\w+\.)+")
 _ROLE = re.compile(r":\w+(?::\w+)?:`~?([^`]+)`")
 
 
@@ -98,18 +103,53 @@ def _pages(names: dict[str, list[str]]) -> dict[str, str]:
     seen: dict[int, str] = {}
     texts = {}
     for module, public_names in names.items():
+        values = {name: getattr(import_module(module), name) for name in public_names}
         own, others = [], []
-        for name in public_names:
-            value = getattr(import_module(module), name)
+        for name, value in values.items():
             first = seen.setdefault(id(value), module)
-            (own if first == module else others).append((name, first))
-        elsewhere = "".join(f"- `{name}`: see [`{first}`]({first[10:]}.md)\n" for name, first in others)
+            standard = getattr(value, "__name__", name)
+            if first != module:
+                others.append(f"- `{name}`: see [`{first}`]({first.removeprefix('orbit_net.')}.md)\n")
+            elif standard != name and values.get(standard) is value:
+                others.append(f"- `{name}`: an alias of {{py:obj}}`~{module}.{standard}`\n")
+            else:
+                own.append(name)
         texts[module] = _PAGE.format(
             module=module,
-            members=", ".join(name for name, _ in own),
-            elsewhere=f"\nAlso exported here:\n\n{elsewhere}" if elsewhere else "",
+            sections="".join(_section(module, heading, members) for heading, members in sections(module, own).items()),
+            elsewhere=f"\n## Also exported\n\n{''.join(others)}" if others else "",
         )
     return texts
+
+
+def _section(module: str, heading: str, names: list[str]) -> str:
+    directives = "\n\n".join(_directive(module, name) for name in names)
+    return (f"\n## {heading}\n" if heading else "") + f"\n```{{eval-rst}}\n{directives}\n```\n"
+
+
+def _directive(module: str, name: str) -> str:
+    value = getattr(import_module(module), name)
+    if inspect.isclass(value):
+        kind = "exception" if issubclass(value, BaseException) else "class"
+        return "\n   ".join([f".. auto{kind}:: {name}", *bases.options(value, _public_ids())])
+    if inspect.isroutine(value):
+        return f".. autofunction:: {name}"
+    if name in getattr(import_module(module), "__annotations__", ()):
+        return f".. autodata:: {name}\n   :no-value:"
+    # For a re-exported constant or type alias, autodata would show the docstring of its type.
+    if isinstance(value, (int, str)) or get_origin(value):
+        return f".. py:data:: {name}\n   :value: {_MODULE_PREFIX.sub('', repr(value))}"
+    return f".. py:data:: {name}"
+
+
+@cache
+def _public_ids() -> set[int]:
+    return {id(getattr(import_module(module), name)) for module, names in public().items() for name in names}
+
+
+def hide_private_bases(app: Any, name: str, cls: type, options: Any, shown: list[type]) -> None:
+    """Handle Sphinx's ``autodoc-process-bases`` event."""
+    shown[:] = bases.visible(cls, _public_ids())
 
 
 def _tree_page(tree: str, names: dict[str, list[str]]) -> str:
