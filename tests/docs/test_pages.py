@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from support.documented_server import copy_generated, documented_server
 from support.etcd_server import free_ports
 from support.pytest_run import passed
 from support.timeouts import HANG
@@ -30,6 +31,16 @@ RUNNER = re.compile(r"pytest\.mark\.(anyio|asyncio|trio)\b")
 OPENSSL = re.compile(r"^openssl req .*", re.MULTILINE)
 """The commands that create the certificates of the TLS example."""
 
+LOGGED = {"def authorize(": r".*reset is not allowed\n"}
+"""The warnings of programs that contain a key. The others log nothing."""
+
+
+@pytest.fixture(scope="module")
+def greeter_port(tmp_path_factory):
+    """The port of the server for programs that start with ``# client.py``."""
+    with documented_server(tmp_path_factory.mktemp("server")) as port:
+        yield port
+
 
 def programs():
     """Yield a name, a program, and what it prints."""
@@ -48,8 +59,11 @@ def cases():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("program", "printed"), list(cases()))
-def test_python_block_in_the_docs_prints_its_documented_output(program, printed, tmp_path):
-    program = program.replace("50051", str(free_ports(1)[0]))
+def test_python_block_in_the_docs_prints_its_documented_output(program, printed, tmp_path, request):
+    port = request.getfixturevalue("greeter_port") if program.startswith("# client.py") else free_ports(1)[0]
+    program = program.replace("50051", str(port))
+    if "generated.greeter" in program:
+        copy_generated(tmp_path)
     if "node.crt" in program:
         for command in OPENSSL.findall((DOCS / "operations" / "security.md").read_text("utf-8")):
             subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, timeout=HANG, check=True)
@@ -57,7 +71,8 @@ def test_python_block_in_the_docs_prints_its_documented_output(program, printed,
     env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     command = [sys.executable, "program.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG, check=False, env=env)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0, done.stderr
+    assert re.fullmatch("".join(log for key, log in LOGGED.items() if key in program), done.stderr), done.stderr
     assert done.stdout == printed
 
 

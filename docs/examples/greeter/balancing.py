@@ -15,7 +15,7 @@ class Greeter(GreeterBase):
         self._place = place
 
     async def say(self, request: Hello) -> Reply:
-        """Greet one."""
+        """Return a greeting."""
         return Reply(text=f"Hello from the {self._place}")
 
 

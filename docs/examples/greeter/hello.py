@@ -1,6 +1,6 @@
 """Hello world: a server, a channel, one call.
 
-The code of ``greeter.proto`` is in ``generated``; this made it:
+The package ``generated`` comes from:
 
     orbit-net gen --proto-path . --out generated greeter.proto
 """
@@ -14,15 +14,15 @@ from orbit_net.server import Server
 
 
 class Greeter(GreeterBase):
-    """Says hello."""
+    """The service of greeter.proto."""
 
     async def say(self, request: Hello) -> Reply:
-        """Greet one."""
+        """Return a greeting."""
         return Reply(text=f"Hello, {request.name}")
 
 
 async def main() -> None:
-    """Serve on a port of the system's choice, and call."""
+    """Start a server on a free port, and call it."""
     async with Server([Greeter()]) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target) as channel:
@@ -30,4 +30,5 @@ async def main() -> None:
             print(reply.text)
 
 
-anyio.run(main)
+if __name__ == "__main__":
+    anyio.run(main)

@@ -16,7 +16,7 @@ class Greeter(GreeterBase):
     """The service under test."""
 
     async def say(self, request: Hello) -> Reply:
-        """Greet one."""
+        """Return a greeting."""
         if not request.name:
             current_call().abort(Status.INVALID_ARGUMENT, "nobody has no name")
         return Reply(text=f"Hello, {request.name}")

@@ -18,7 +18,7 @@ class Greeter(GreeterBase):
     """Says hello, and which process it is."""
 
     async def say(self, request: Hello) -> Reply:
-        """Greet one."""
+        """Return a greeting."""
         return Reply(text=f"Hello, {request.name}, from {os.getpid()}")
 
 

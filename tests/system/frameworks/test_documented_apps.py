@@ -13,8 +13,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from orbit_net import sync
-from orbit_net.health import OrbitHealthService
+from support.documented_server import copy_generated, documented_server
 from support.etcd_server import free_ports
 from support.timeouts import HANG
 
@@ -27,10 +26,10 @@ BLOCKS = re.findall("^```py\n", PAGE, re.MULTILINE)
 
 
 @pytest.fixture(scope="module")
-def target():
-    """Where a server answers that is SERVING."""
-    with sync.Server([OrbitHealthService()]) as server:
-        yield server.listen("localhost:0")[0]
+def target(tmp_path_factory):
+    """The address of the manual's Greeter."""
+    with documented_server(tmp_path_factory.mktemp("server")) as port:
+        yield f"127.0.0.1:{port}"
 
 
 def needed(text):
@@ -43,6 +42,7 @@ def needed(text):
 @contextmanager
 def running(program, command, folder, target):
     """Give the URL of a web application while it runs; it must end well, and have nothing to complain of."""
+    copy_generated(folder)
     [port] = free_ports(1)
     (folder / "app.py").write_text(program.replace("localhost:50051", target).replace("8000", str(port)), "utf-8")
     name, *arguments = command.replace("8000", str(port)).split()
@@ -84,18 +84,19 @@ def fetch(url):
 def test_documented_framework_app_makes_calls_and_exits_cleanly(program, command, tmp_path, target):
     needed(program + command)
     with running(program, command, tmp_path, target) as url:
-        assert fetch(url) == "SERVING"
+        assert fetch(url) == "Hello, Ada"
         if "blocking" in program:
-            assert fetch(f"{url}blocking") == "SERVING"
+            assert fetch(f"{url}blocking") == "Hello, Ada"
 
 
 @pytest.fixture
-def run():
+def run(tmp_path):
     """Run a cell in a kernel, and return what it shows; ``on_output`` is called when it prints."""
     manager = pytest.importorskip("jupyter_client.manager", reason="jupyter-client is not installed")
     pytest.importorskip("ipykernel", reason="ipykernel is not installed")
     strict = os.environ | {"PYTHONWARNINGS": "error::ResourceWarning"}
-    kernel, client = manager.start_new_kernel(startup_timeout=HANG, env=strict)
+    copy_generated(tmp_path)
+    kernel, client = manager.start_new_kernel(startup_timeout=HANG, env=strict, cwd=str(tmp_path))
 
     def execute(cell, on_output=lambda kernel: None):
         seen = []
@@ -118,10 +119,12 @@ def run():
 
 def test_documented_notebook_cells_run_and_an_interrupt_ends_a_blocked_call(run, target):
     cells = [cell.replace("localhost:50051", target) for cell in CELLS]
-    assert [run(cell) for cell in cells] == [[], ["'SERVING'"], [], ["'SERVING'"]]
-    endless = "for reply in stub.watch(HealthCheckRequest(service='orbit')): print(reply.status.name)"
-    assert run(endless, lambda kernel: kernel.interrupt_kernel()) == ["SERVING", "KeyboardInterrupt"]
-    assert run(cells[-1]) == ["'SERVING'"]
+    assert [run(cell) for cell in cells] == [[], ["'Hello, Ada'"], [], ["'Hello, Ada'"]]
+    endless = """with stub.chat() as stream:
+    stream.send_message(Hello(name="Ada"))
+    for reply in stream: print(reply.text)"""
+    assert run(endless, lambda kernel: kernel.interrupt_kernel()) == ["Hello, Ada", "KeyboardInterrupt"]
+    assert run(cells[-1]) == ["'Hello, Ada'"]
 
 
 def test_every_code_block_of_the_frameworks_page_is_run():
