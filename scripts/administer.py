@@ -12,7 +12,7 @@ from administration.random_run import run
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000), help="chooses procedures and victims")
-    parser.add_argument("--seconds", type=float, default=60, help="for each directory; a procedure that has begun ends")
+    parser.add_argument("--seconds", type=float, default=60, help="minimum duration for each directory")
     parser.add_argument("--directory", choices=("static", "raft"), action="append", help="default: both")
     options = parser.parse_args()
     for directory in options.directory or ("static", "raft"):

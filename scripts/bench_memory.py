@@ -1,7 +1,7 @@
-"""Measure the memory that an idle connection takes at its client and at its server, a process each.
+"""Measure the memory of an idle connection in the client process and in the server process.
 
-``python scripts/bench_memory.py [CONNECTIONS]`` makes so many (800) over loopback TCP beside as many that rest, each of
-which has served one call, and writes the growth of both processes' resident memory to the benchmark page. Linux only.
+``python scripts/bench_memory.py [CONNECTIONS]`` adds that many loopback TCP connections (default 800) to as many idle
+ones, makes one call on each, and writes the growth of resident memory to the benchmark page. Linux only.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ async def serve() -> None:
 
 
 async def measure(target: str, server: int, number: int) -> tuple[float, float]:
-    """Return what one of ``number`` connections takes at the client and at the server, without what all share."""
+    """Return the marginal memory of one of ``number`` connections at the client and at the server."""
 
     async def connect() -> None:
         channel = await stack.enter_async_context(Channel(target))

@@ -1,4 +1,4 @@
-"""Measures three nodes on this machine, beside etcd's when its binary is here: ``python scripts/bench_raft.py``."""
+"""Benchmark a three-node Raft cluster, and etcd if it is installed: ``python scripts/bench_raft.py``."""
 
 import argparse
 import sys

@@ -1,4 +1,4 @@
-"""Measure what a call or a connection costs when there are many: ``python scripts/bench_scale.py [--quick]``.
+"""Measure how the cost of a call or a connection scales: ``python scripts/bench_scale.py [--quick]``.
 
 The rows are in ``benchmarks/growth.py`` beside this file; ``--help`` lists the options.
 """

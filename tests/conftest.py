@@ -1,7 +1,7 @@
 """Fixtures and options of the whole suite.
 
-Properties are tested with the same examples every time. ``pytest --hypothesis-profile=search`` looks for others, and
-prints how to repeat what it finds. The library's jitter is the same too; ``TEST_ORBIT_NET_SEED`` gives another.
+Property tests are deterministic. ``pytest --hypothesis-profile=search`` tries new examples and prints how to reproduce
+a failure. The library's jitter is seeded too; ``TEST_ORBIT_NET_SEED`` changes the seed.
 """
 
 import gc
@@ -21,7 +21,6 @@ settings.load_profile("fixed")
 
 
 def pytest_addoption(parser):
-    """Add ``--record``."""
     parser.addoption(
         "--record",
         action="store_true",
@@ -30,7 +29,6 @@ def pytest_addoption(parser):
 
 
 def pytest_report_header():
-    """Print the seed."""
     return f"TEST_ORBIT_NET_SEED={SEED}"
 
 
@@ -43,7 +41,7 @@ def pytest_collection_modifyitems(items):
 
 
 def pytest_collection_finish():
-    """Leave what was imported and collected out of each garbage collection: it stays to the end."""
+    """Exempt the objects created during collection from garbage collection."""
     gc.collect()
     if sys.implementation.name == "cpython":
         gc.freeze()
@@ -51,7 +49,7 @@ def pytest_collection_finish():
 
 @pytest.fixture(autouse=True)
 def seeded_randomness(request):
-    """What the library leaves to chance follows from the seed and the name of the test."""
+    """Seed the library's random generators from the run's seed and the test's name."""
     with pytest.MonkeyPatch.context() as monkeypatch:
         seed_randomness(monkeypatch, request.node.nodeid)
         yield
@@ -65,7 +63,7 @@ def anyio_backend(request):
 
 @pytest.fixture(scope="session")
 def site(tmp_path_factory):
-    """An authority with a server and a client of it: see :class:`support.certificates.Site`."""
+    """A CA with server and client certificates: see :class:`support.certificates.Site`."""
     from support.certificates import Site
 
     return Site(tmp_path_factory.mktemp("certificates"))

@@ -21,7 +21,7 @@ class Clerk:
         self._coordinator = node.transactions.coordinator
 
     async def enter(self, accounts: list, number: int) -> str:
-        """Enter a number in all accounts or none; return why not, or nothing."""
+        """Append a number to all accounts atomically; return the reason if that fails."""
         try:
             async for attempt in self._coordinator.attempts(within=WITHIN):
                 async with attempt as transaction:

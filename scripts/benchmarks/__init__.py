@@ -2,7 +2,7 @@
 
 How it works: for every round and every *peer* (a runtime on an event loop) a fresh pair of processes is started, one
 server and one client, joined by one connection over loopback TCP. The pair warms up and is then measured on every
-*workload*. Peers take turns inside a round, so what else the machine does falls on all of them; a cell of the table
+*workload*. Peers alternate inside a round, so what else the machine does falls on all of them; a cell of the table
 is the median over the rounds. The processes are asked over their standard input and output, never over gRPC, and
 asking costs the event loop under measurement nothing.
 
@@ -15,7 +15,7 @@ asking costs the event loop under measurement nothing.
     machine      what it ran on
     report       medians, ratios, the JSON document
     text         the same as text and Markdown
-    picture      the same as SVG
+    chart        the same as SVG
     command      the command line
 
 Beside it stand ``growth`` with ``growth_report`` (what a call costs among thousands), ``workers`` (several server

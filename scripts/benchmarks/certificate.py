@@ -1,4 +1,4 @@
-"""A certificate for one run: signed by itself, good for loopback, gone with the server that presents it."""
+"""A temporary self-signed certificate for loopback."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CERTIFICATE, KEY = "certificate.pem", "key.pem"
 
 @contextmanager
 def issued() -> Iterator[Path]:
-    """Give a folder with the certificate and its key."""
+    """Yield a folder with the certificate and its key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "loopback")])
     now = datetime.datetime.now(datetime.UTC)

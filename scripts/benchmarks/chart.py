@@ -1,7 +1,6 @@
-"""The report as an SVG picture: one panel a workload, one column a side, one bar a peer.
+"""The report as an SVG chart: one panel per workload, one column per side, one bar per peer.
 
-It brings its own background, so it reads the same on a light and on a dark page; where the viewer passes the reader's
-colour scheme on, the background follows it.
+The chart has its own background, which follows the reader's colour scheme where the viewer supports that.
 """
 
 from __future__ import annotations

@@ -115,7 +115,7 @@ def _is_installed(peer: Peer) -> bool:
 
 
 def _version(peer: Peer, pypy: str | None) -> str:
-    """Return the version of a runtime; that of CPython stands with the machine."""
+    """Return a runtime's version. CPython's is part of the machine description."""
     if not (pypy and peer.on_pypy):
         return peer.version()
     program = "import sys; print('PyPy %d.%d.%d' % sys.pypy_version_info[:3])"
@@ -152,12 +152,12 @@ def _parser(tables: Mapping[str, Table]) -> argparse.ArgumentParser:
     add("--only", choices=[*tables, "codec", "durable"], help="only this table")
     add("--rounds", type=_positive_int, metavar="N", help=f"rounds of all peers (default {_FULL.rounds})")
     add("--seconds", type=_positive, metavar="S", help=f"length of a measurement (default {_FULL.seconds:g})")
-    add("--calls", type=_positive_int, metavar="N", help="number of calls a measurement, instead of a length")
+    add("--calls", type=_positive_int, metavar="N", help="calls per measurement, instead of a duration")
     add("--workload", action="append", choices=workloads, help="only this one; repeatable")
     add("--peer", action="append", choices=peers, help="only this one; repeatable")
-    add("--pypy", metavar="PATH", help="a PyPy that has what we need (make python-pypy): measure us there too")
+    add("--pypy", metavar="PATH", help="also measure orbit_net on this PyPy (make python-pypy)")
     add("--json", action="store_true", help="print the JSON document instead of the table")
-    add("--output", type=Path, metavar="DIR", help="where the files go (default docs/bench, complete runs only)")
+    add("--output", type=Path, metavar="DIR", help="output folder (default docs/bench, complete runs only)")
     return parser
 
 

@@ -1,7 +1,6 @@
-"""The echo service: what every peer offers, in the two shapes that workloads are written against.
+"""The echo service interface that every peer implements and every workload uses.
 
-The fields of `Connection` and `Duplex` are the peer's own bound methods, so that no layer of the benchmark stands
-between a workload and the runtime that it measures.
+The fields of ``Connection`` and ``Duplex`` are the peer's own bound methods, so the benchmark adds no overhead.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What grows with numbers: each row does the same work with few of something and with many.
+"""Scalability benchmarks: each row does the same work at a small and at a large scale.
 
-Server and clients are one process here, joined by loopback TCP, so a figure is what both sides spend together.
+Server and clients share one process and use loopback TCP, so each figure is the sum of both sides.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _SETTINGS = ServerSettings(
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """``measure(n)`` returns the CPU seconds of one ``unit``; best is the same with ``few`` and with ``many``."""
+    """``measure(n)`` returns the CPU seconds per ``unit``, ideally the same for ``few`` and ``many``."""
 
     title: str
     unit: str
@@ -80,7 +80,7 @@ async def _cpu_of_calls(stub: EchoStub, calls: int = _CALLS, at_once: int = _AT_
 
 @asynccontextmanager
 async def _connected(port: str, number: int) -> AsyncGenerator[None, None]:
-    """Hold so many connections, each of which has served one call."""
+    """Hold connections open, each after one call."""
     async with AsyncExitStack() as stack:
         channels = [await stack.enter_async_context(_channel(port)) for _ in range(number)]
         waiting = iter(channels)
@@ -99,19 +99,19 @@ async def connecting(number: int) -> float:
 
 
 async def draining(number: int) -> float:
-    """Tell each connection that the server goes, and see it end."""
+    """Measure the graceful shutdown of connections."""
     async with _serving() as (server, port), _connected(port, number):
         return await _cpu_of(server.drain(60.0), number)
 
 
 async def beside_connections(number: int) -> float:
-    """Call while so many other connections are open and idle."""
+    """Measure calls while other connections are idle."""
     async with _serving() as (_, port), _connected(port, number), _channel(port) as channel:
         return await _cpu_of_calls(EchoStub(channel))
 
 
 async def beside_streams(number: int) -> float:
-    """Call while so many streams of the same connection are open and idle."""
+    """Measure calls while other streams of the connection are idle."""
     async with _serving() as (_, port), _channel(port) as channel, AsyncExitStack() as stack:
         stub = EchoStub(channel)
         for _ in range(number):
@@ -123,7 +123,7 @@ async def beside_streams(number: int) -> float:
 
 
 async def in_flight(number: int) -> float:
-    """Call with so many calls under way at a time."""
+    """Measure concurrent calls."""
     async with _serving() as (_, port), _channel(port) as channel:
         return await _cpu_of_calls(EchoStub(channel), calls=max(_CALLS, 4 * number), at_once=number)
 
@@ -136,7 +136,7 @@ async def large_messages(mebibytes: int) -> float:
 
 
 async def servers(number: int) -> float:
-    """Call so many servers in turn, one call at a time: calls to one server at once would share their cost."""
+    """Call servers round-robin, one call at a time, so that batching does not hide the cost."""
     addresses = (f"127.{1 + index // 62_500}.{index // 250 % 250}.{1 + index % 250}" for index in range(number))
     async with _serving() as (_, port):
         target = "static:" + ",".join(f"{address}:{port}" for address in addresses)
@@ -147,7 +147,7 @@ async def servers(number: int) -> float:
 
 
 class _Methods:
-    """A service with many methods that nobody calls."""
+    """A service with many unused methods."""
 
     def __init__(self, number: int) -> None:
         self._number = number
@@ -161,13 +161,13 @@ class _Methods:
 
 
 async def beside_methods(number: int) -> float:
-    """Call a server that has so many other methods."""
+    """Measure calls to a server with many other methods."""
     async with _serving([_Methods(number)]) as (_, port), _channel(port) as channel:
         return await _cpu_of_calls(EchoStub(channel))
 
 
 async def with_metadata(entries: int) -> float:
-    """Call with so many entries of metadata, the same in each call."""
+    """Measure calls that all carry the same metadata entries."""
     metadata = {f"x-entry-{index}": f"value-{index * 7919}" for index in range(entries)}
     async with _serving() as (_, port), _channel(port) as channel:
         return await _cpu_of_calls(EchoStub(channel).having(metadata=metadata))

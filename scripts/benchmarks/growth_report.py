@@ -75,7 +75,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _allow_files() -> None:
-    """Let this process have as many sockets as the system permits."""
+    """Raise the open file limit as far as the system permits."""
     with suppress(ImportError, ValueError, OSError):
         import resource
 

@@ -1,4 +1,4 @@
-"""What a measurement ran on: enough to judge a number, nothing that names the machine."""
+"""A description of the benchmark machine, without identifying details."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ def time_of_day() -> str:
 
 
 def this_machine() -> Machine:
-    """Look at the machine that runs this process."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return Machine(
         cpu=_cpu_model(),

@@ -1,4 +1,4 @@
-"""Starting worker processes, asking them, and ending them whatever happens."""
+"""Worker processes: startup, JSON requests and guaranteed cleanup."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ _TAIL_LINES = 15
 
 
 class WorkerFailed(Exception):
-    """A worker ended, kept silent for too long, or answered nonsense; the text has the end of its standard error."""
+    """A worker exited, timed out or sent an invalid response. The message includes the end of its stderr."""
 
 
 class Worker:
-    """A child process that answers one line of JSON to each line of JSON; a context manager that always ends it."""
+    """A child process that serves JSON-line requests. Exiting the context terminates it."""
 
     def __init__(
         self,
@@ -61,9 +61,9 @@ class Worker:
         self.close()
 
     def ask(self, *, limit: float, **command: Any) -> dict[str, Any]:
-        """Send `command` and return the answer; raise `WorkerFailed` when there is none within `limit` seconds.
+        """Send ``command`` and return the response. Raises ``WorkerFailed`` after ``limit`` seconds.
 
-        The worker is told the limit and is given a moment to fail by itself, with a traceback that says where.
+        The worker gets the limit and a grace period, so that it can fail with its own traceback.
         """
         assert self._process.stdin is not None
         try:

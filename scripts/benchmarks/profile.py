@@ -1,7 +1,7 @@
-"""Where the CPU time of a call goes, by part: a signal every few milliseconds of CPU notes which code runs.
+"""A sampling CPU profiler that attributes the time of a call to components.
 
-A tracing profiler makes many small functions look dearer than they are; this one costs next to nothing. The time of a
-system call, or of other code in C, counts for the function that calls it. Both sides run in one process.
+A tracing profiler would overstate the cost of small functions. Time in system calls and C code is attributed to the
+calling function. Client and server run in one process.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LIBRARIES = ("anyio", "asyncio", "trio", "hpack", "hyperframe", "h2", "grpclib"
 
 
 def part_of(file: str) -> str:
-    """Name the part of the whole that a file belongs to."""
+    """Return the component that a file belongs to."""
     if file.endswith("orbit_net/_rpc/transport/socket_stream.py"):
         return "sockets, system calls included"
     if file.startswith(str(_TREE / "orbit_net")):
@@ -42,7 +42,7 @@ def part_of(file: str) -> str:
 
 
 class Sampler:
-    """Counts which functions run, from entering to leaving; the main thread's only. POSIX."""
+    """A context manager that samples the main thread's running function. POSIX only."""
 
     def __init__(self) -> None:
         self.samples: Counter[tuple[str, str]] = Counter()
@@ -75,7 +75,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("workloads", nargs="*", metavar="WORKLOAD", help=f"of {', '.join(_WORKLOADS)} (one-by-one)")
     parser.add_argument("--loop", choices=("asyncio", "trio"), default="asyncio")
     parser.add_argument("--calls", type=int, default=20_000, help="calls or messages (20,000)")
-    parser.add_argument("--functions", type=int, default=15, help="how many of them are named (15)")
+    parser.add_argument("--functions", type=int, default=15, help="number of functions to list (default 15)")
     options = parser.parse_args(arguments)
     for name in options.workloads or ["one-by-one"]:
         if name not in _WORKLOADS:

@@ -1,4 +1,4 @@
-"""Samples become medians, ratios and one JSON document."""
+"""Aggregation of samples into medians, ratios and a JSON document."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Report:
         return ", ".join(names)
 
     def document(self) -> dict[str, Any]:
-        """Return everything, each single sample included, as values that `json` can write."""
+        """Return the results as JSON-serializable values."""
         return {
             "table": self.table.name,
             "title": self.table.title,
@@ -115,7 +115,7 @@ def _median_or_none(values: Iterable[float | None]) -> float | None:
 
 
 def _rounded(value: Any) -> Any:
-    """Three decimals: a nanosecond is less than the clocks tell."""
+    """Round to three decimals, which exceeds the clocks' resolution."""
     if isinstance(value, dict):
         return {key: _rounded(item) for key, item in value.items()}
     return round(value, 3) if isinstance(value, float) else value

@@ -1,4 +1,4 @@
-"""The interleaved run: every peer takes its turn in every round, with fresh processes each time."""
+"""Interleaved benchmark rounds: each round measures every peer in new processes."""
 
 from __future__ import annotations
 
@@ -48,11 +48,9 @@ def run(
     say: Callable[[str], None],
     pypy: str | None = None,
 ) -> tuple[list[Sample], dict[str, str]]:
-    """Measure, telling the progress to `say`; return the samples and, by peer, why it failed.
+    """Run the rounds, reporting progress to ``say``. Return the samples and each failed peer's error.
 
-    `pypy` is the interpreter of the peers that run on it.
-
-    A peer that fails is not tried again, since a hang costs a whole time limit; the others go on.
+    ``pypy`` is the interpreter for PyPy peers. A failed peer is not retried, because a hang costs a full timeout.
     """
     samples: list[Sample] = []
     failures: dict[str, str] = {}

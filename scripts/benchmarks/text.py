@@ -116,6 +116,6 @@ def _aligned(header: Sequence[str], rows: Rows) -> str:
 
 
 def piped(header: Sequence[str], rows: Rows) -> str:
-    """Write a table of Markdown."""
+    """Format a Markdown table."""
     rules = ["--:" if rows and _is_figure(text) else "---" for text in (rows[0] if rows else header)]
     return "\n".join(f"| {' | '.join(row)} |" for row in [header, rules, *rows])

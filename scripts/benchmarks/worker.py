@@ -7,8 +7,8 @@
     client  {"do": "warm", "workload", "seconds" of CPU} → {"rate": calls a second}
     client  {"do": "measure", "workload", "calls"}       → {"cpu", "wall": seconds, "p50", "p99": microseconds or null}
 
-Each command also has a "limit" in seconds; the client gives up then, and its traceback says where it stood. End of
-input ends the process in good order, so a worker never outlives whoever started it. A thread waits for the lines;
+Each command also has a "limit" in seconds; the client gives up then, and its traceback shows where it hung. End of
+input ends the process gracefully, so a worker never outlives its parent. A thread waits for the lines;
 during a measurement it sleeps in the system, which costs the event loop nothing.
 """
 

@@ -1,7 +1,7 @@
-"""One address with one server process and with two: calls a second, and what each costs the servers.
+"""Throughput and CPU cost of one and of two server processes on one address.
 
-``python -m benchmarks.workers serve NUMBER LOOP`` and ``… call TARGET LOOP`` are the processes that :func:`measure`
-starts. The clients want processors too: on a machine with two, two servers cannot be twice as fast as one.
+:func:`measure` starts ``python -m benchmarks.workers serve NUMBER LOOP`` and ``… call TARGET LOOP``. The clients also
+need CPU, so two servers cannot double the throughput on a two-core machine.
 """
 
 from __future__ import annotations
@@ -30,19 +30,18 @@ _SECONDS = 2.0
 
 
 def make_server() -> Server:
-    """Make the server of one process."""
     return Server([Echo()], codec=Raw())
 
 
 async def _serve(number: str) -> None:
-    """Serve with so many processes until SIGTERM, and print the target."""
+    """Print the target and serve with worker processes until SIGTERM."""
     async with anyio.create_task_group() as tasks:
         serve = partial(serve_workers, make_server, "127.0.0.1:0", workers=int(number))
         print(*await tasks.start(serve), flush=True)
 
 
 async def _call(target: str) -> None:
-    """Call as fast as it goes for a while, and print the number of calls."""
+    """Call at the maximum rate for a fixed time, and print the number of calls."""
     done, until = 0, anyio.current_time() + _SECONDS
 
     async def caller(stub: EchoStub) -> None:
@@ -74,7 +73,7 @@ def _calls(target: str, loop: str) -> int:
 
 
 def measure(number: int, loop: str) -> tuple[float, float]:
-    """Return the calls a second that so many server processes answer, and the CPU seconds that one costs them."""
+    """Return the calls per second and the server CPU seconds per call."""
     with _start("serve", str(number), loop) as server:
         assert server.stdout is not None
         target = server.stdout.readline().strip()

@@ -1,4 +1,4 @@
-"""What a client does while it is measured."""
+"""The client workloads of the benchmark."""
 
 from __future__ import annotations
 
@@ -22,15 +22,12 @@ Drive = Callable[[Connection, Any, int], Awaitable[list[int]]]
 
 
 class WrongEcho(Exception):
-    """The peer answered with something else than it was sent; a measurement of that means nothing."""
+    """The response differs from the request, which invalidates the measurement."""
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """One row of a table: `drive` makes so many calls and returns their latencies.
-
-    Latencies are in nanoseconds; there are none where one call's would mean nothing.
-    """
+    """One table row. ``drive`` makes calls and returns their latencies in nanoseconds, where those are meaningful."""
 
     name: str
     title: str
@@ -41,7 +38,7 @@ class Workload:
 
     @property
     def payload(self) -> Any:
-        """What is sent: bytes of every value in turn, so that a text encoding would show, or what ``make`` makes."""
+        """The result of ``make``, or else a cycle of all byte values, which exposes any text encoding."""
         if self.make is not None:
             return self.make()
         return bytes(index % 256 for index in range(self.payload_bytes))

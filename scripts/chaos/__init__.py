@@ -1,1 +1,1 @@
-"""What is promised under faults, shown on real processes: ``network`` joins them, a module for each kind of cluster."""
+"""Chaos tests on real processes, with one module of scenarios for each kind of cluster."""

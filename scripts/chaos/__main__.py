@@ -1,4 +1,4 @@
-"""Breaks clusters of real processes, and counts what is wrong then: ``python scripts/chaos [SCENARIO…]``."""
+"""Inject faults into real clusters and report invariant violations: ``python scripts/chaos [SCENARIO…]``."""
 
 import sys
 from pathlib import Path

@@ -1,6 +1,6 @@
-"""A node of actors as a process: ``actor_node.py BACKEND NAME HOST ETCD FOLDER``; prints a line when it serves.
+"""An actor node process: ``actor_node.py BACKEND NAME HOST ETCD FOLDER``. Prints a line when it is ready.
 
-Whoever keeps the ledger serves it in ``FOLDER``. A node whose name begins with ``c`` hosts nobody.
+The ledger's socket is in ``FOLDER``. A node whose name starts with ``c`` is a client and hosts no actors.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from clusters.json_codec import JsonCodec
 
-from chaos.json_calls import JsonService, JsonStub, door, json_channel
+from chaos.json_calls import JsonService, JsonStub, control_address, json_channel
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import InvocationFailed, OrbitError
 from orbit_net.messaging import ActorNode, current_invocation
@@ -46,7 +46,6 @@ def book_on(node: ActorNode, ledger: JsonStub) -> type:
             self.pages = pages
 
         async def write(self, page: str) -> int:
-            """Add a page."""
             began = time.monotonic()
             await anyio.sleep(PACE)
             if not await ledger.call("save", self.key, self.fence, self.pages + 1, page, began):
@@ -55,24 +54,23 @@ def book_on(node: ActorNode, ledger: JsonStub) -> type:
             return self.pages
 
         async def walk(self, path: list[str]) -> list[str]:
-            """Have the first of the path go on, and return the nodes on the way."""
+            """Invoke the next actor of the path, and return the nodes visited."""
             further = await node.ref("Book", path[0]).invoke("walk", path[1:]) if path else []
             return [node.node_id.key, *further]
 
         async def work(self, seconds: float) -> None:
-            """Be busy."""
             self.turns.append(time.monotonic())
             await anyio.sleep(seconds)
 
         async def begun_since(self, moment: float) -> int:
-            """Return how often it was busy since."""
+            """Return how many ``work`` calls started after the given time."""
             return sum(turn > moment for turn in self.turns)
 
     return Book
 
 
 class Front:
-    """What the script asks of a node."""
+    """The node's control service for scenarios."""
 
     def __init__(self, node: ActorNode, directory: EtcdNodeResolver) -> None:
         self._node, self._directory = node, directory
@@ -85,7 +83,7 @@ class Front:
             return {"error": f"{type(error).__name__}: {error}"}
 
     async def storm(self, key: str, count: int, seconds: float, timeout: float) -> dict[str, Any]:
-        """Invoke one book ``count`` times at once; return how these ended, and when the last did."""
+        """Invoke one book ``count`` times concurrently; return the outcomes and the finish time."""
         ends: Counter[str] = Counter()
         ref = self._node.ref("Book", key, timeout=timeout)
 
@@ -111,7 +109,7 @@ async def run(name: str, host: str, etcd: str, folder: str) -> None:
     """Serve until killed."""
     node_id = NodeId(name)
     async with (
-        json_channel(door(folder, "ledger")) as channel,
+        json_channel(control_address(folder, "ledger")) as channel,
         EtcdNodeResolver([etcd], settings=EtcdSettings(lease=LEASE, timeout=60.0, try_timeout=2.0)) as directory,
         ActorNode(node_id, directory) as node,
         Server([node.service]) as server,
@@ -121,7 +119,7 @@ async def run(name: str, host: str, etcd: str, folder: str) -> None:
         services = [JsonService(front.invoke, front.storm, front.leased)]
         async with Server(services, codec=JsonCodec(), settings=ServerSettings(max_concurrent_streams=1_000)) as entry:
             [address] = await server.listen(f"{host}:0")
-            await entry.listen(door(folder, name))
+            await entry.listen(control_address(folder, name))
             hosted = NodeCapabilities(() if name.startswith("c") else ("Book",))
             await directory.join(NodeInfo(node_id, host, int(address.rpartition(":")[2]), hosted))
             print("ready", flush=True)

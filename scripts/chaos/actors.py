@@ -1,4 +1,4 @@
-"""Actors under leases of a real etcd: when it is away, cut off, asked too much, or asked in a circle."""
+"""Chaos scenarios for actors with etcd leases: outages, partitions, pauses, overload and call cycles."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from clusters.json_codec import JsonCodec
 from clusters.processes import NodeProcesses, Processes
 
 from chaos.actor_node import LEASE
-from chaos.json_calls import JsonService, JsonStub, door, json_channel
+from chaos.json_calls import JsonService, JsonStub, control_address, json_channel
 from chaos.ledger import Ledger
 from chaos.network import Network
 from chaos.scenario import Outcome, Trial, until
@@ -30,7 +30,7 @@ _BOOKS = [f"book-{number}" for number in range(6)]
 
 
 class Cluster(NodeProcesses[JsonStub]):
-    """Three nodes that host actors, one that only asks, ``c``, an etcd and a ledger."""
+    """Three actor hosts, the client-only node ``c``, an etcd and a ledger."""
 
     def __init__(self, trial: Trial) -> None:
         super().__init__(0)
@@ -49,7 +49,7 @@ class Cluster(NodeProcesses[JsonStub]):
             services = [JsonService(self.ledger.claim, self.ledger.save)]
             settings = ServerSettings(max_concurrent_streams=1_000)
             server = await stack.enter_async_context(Server(services, codec=JsonCodec(), settings=settings))
-            await server.listen(door(self._trial.directory, "ledger"))
+            await server.listen(control_address(self._trial.directory, "ledger"))
             await super().__aenter__()
             self._stack = stack.pop_all()
         return self
@@ -59,7 +59,6 @@ class Cluster(NodeProcesses[JsonStub]):
             await super().__aexit__(*details)
 
     def command(self, name: str) -> list[str]:
-        """Return what starts a node."""
         etcd = f"{self.network.hosts['etcd']}:2379"
         arguments = [self._trial.backend, name, self.hosts[name], etcd, str(self._trial.directory)]
         return [*self.network.inside(name), sys.executable, str(_NODE), *arguments]
@@ -67,11 +66,11 @@ class Cluster(NodeProcesses[JsonStub]):
     def connect(self, host: str, settings: ChannelSettings) -> tuple[Channel, JsonStub]:
         """Return a channel to the node at ``host`` and its stub."""
         [name] = [name for name, address in self.hosts.items() if address == host]
-        channel = json_channel(door(self._trial.directory, name), settings)
+        channel = json_channel(control_address(self._trial.directory, name), settings)
         return channel, JsonStub(channel)
 
     def start_etcd(self) -> None:
-        """Start etcd, with the data of its life before."""
+        """Start the member with its existing data."""
         binary, host = find_etcd(), self.network.hosts["etcd"]
         assert binary is not None
         folder = self._trial.directory / "etcd"
@@ -79,7 +78,7 @@ class Cluster(NodeProcesses[JsonStub]):
         self._etcd.start("etcd", [*self.network.inside("etcd"), *command], output=DEVNULL)
 
     def kill_etcd(self) -> None:
-        """End etcd at once."""
+        """Kill the process with SIGKILL."""
         self._etcd.kill("etcd")
 
     async def leased(self) -> int:
@@ -96,14 +95,13 @@ class Cluster(NodeProcesses[JsonStub]):
 
 
 class Writers:
-    """Tasks that write pages through two nodes; ``acknowledged`` are those of which they were told that it is done."""
+    """Tasks that write pages through two nodes and record the ``acknowledged`` ones."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.acknowledged: dict[str, set[str]] = {key: set() for key in _BOOKS}
         self._cluster = cluster
 
     async def write(self, node: str, key: str, name: str) -> None:
-        """Write one page after the other."""
         number = 0
         while True:
             number += 1
@@ -124,14 +122,14 @@ class Writers:
         async def written() -> bool:
             return all(len(self.acknowledged[key]) >= number for key, number in wanted.items())
 
-        await until(written, "each book has taken five pages more")
+        await until(written, "each book has five more pages")
 
     def outcome(self, done: str) -> Outcome:
-        """Look what is lost."""
+        """Check for lost writes."""
         ledger = self._cluster.ledger
         lost = ledger.lost(self.acknowledged)
         count = sum(map(len, self.acknowledged.values()))
-        told = f"{count:,} updates acknowledged, {len(lost)} lost, {ledger.refused} late ones kept out by a fence"
+        told = f"{count:,} updates acknowledged, {len(lost)} lost, {ledger.refused} stale ones fenced off"
         return Outcome(f"{done}; {told}", ledger.wrong + lost)
 
 
@@ -149,7 +147,7 @@ async def writing(cluster: Cluster) -> AsyncIterator[Writers]:
 
 
 async def etcd_away(trial: Trial) -> Outcome:
-    """etcd is away for longer than every lease, and comes back with the old ones."""
+    """Stop etcd for longer than every lease, and restart it with the old leases."""
     async with Cluster(trial) as cluster:
         async with writing(cluster) as writers:
             for _ in range(2):
@@ -157,7 +155,7 @@ async def etcd_away(trial: Trial) -> Outcome:
                 await until(lambda: _none_leased(cluster), "the nodes have lost their leases")
                 cluster.start_etcd()
                 await writers.progress()
-        return writers.outcome(f"etcd away 2 times for longer than the leases of {LEASE} s")
+        return writers.outcome(f"etcd down 2 times for longer than the leases of {LEASE} s")
 
 
 async def _none_leased(cluster: Cluster) -> bool:
@@ -165,7 +163,7 @@ async def _none_leased(cluster: Cluster) -> bool:
 
 
 async def node_cut_off(trial: Trial) -> Outcome:
-    """A node does not reach etcd, and all others reach the node."""
+    """Partition a node from etcd but not from its peers."""
     async with Cluster(trial) as cluster:
         async with writing(cluster) as writers:
             for _ in range(2):
@@ -179,7 +177,7 @@ async def node_cut_off(trial: Trial) -> Outcome:
 
 
 async def node_paused(trial: Trial) -> Outcome:
-    """A process stands still until others have its actors, and goes on with what it was doing."""
+    """Pause a node until others take over its actors, then resume it."""
     async with Cluster(trial) as cluster:
         async with writing(cluster) as writers:
             for _ in range(2):
@@ -199,7 +197,7 @@ async def _replaced(cluster: Cluster, node: str) -> None:
 
 
 async def storm(trial: Trial) -> Outcome:
-    """20,000 invocations of one actor at once, and one more when they are over."""
+    """Overload one actor with 20,000 concurrent invocations, then check that it responds."""
     pace, count = 0.002, 20_000
     async with Cluster(trial) as cluster:
         await cluster.invoke("c", "busy", "work", pace)
@@ -213,11 +211,11 @@ async def storm(trial: Trial) -> Outcome:
         return Outcome(done, [f"the next one: {answer['error']}"])
     # Counted in the actor's own time, so that a slow machine makes no difference.
     late = answer["value"] * pace
-    return Outcome(done, [f"{late:.1f} s of work for callers that had gone"] if late > 2 else [])
+    return Outcome(done, [f"{late:.1f} s of work for abandoned calls"] if late > 2 else [])
 
 
 async def circle(trial: Trial) -> Outcome:
-    """A invokes B on another node, which invokes A."""
+    """Create a call cycle between actors on two nodes."""
     wrong, circles, longest = [], 0, 0.0
     async with Cluster(trial) as cluster:
         for number in range(200):
@@ -235,4 +233,4 @@ async def circle(trial: Trial) -> Outcome:
                 wrong.append(f"{one} answers nobody afterwards")
     if not circles:
         wrong.append("no two actors were on two nodes")
-    return Outcome(f"{circles} circles over two nodes, refused after {longest * 1000:.0f} ms at most", wrong)
+    return Outcome(f"{circles} call cycles over two nodes, rejected within {longest * 1000:.0f} ms", wrong)

@@ -1,4 +1,4 @@
-"""The command: each scenario on each event loop, a line for each, and 1 if anything was wrong."""
+"""Run each chaos scenario on each event loop. Exit with status 1 if an invariant is violated."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Need = Callable[[], str | None]
 
 
 def no_etcd() -> str | None:
-    """Return what is missing for a directory."""
+    """Return what to install if etcd is missing."""
     return None if find_etcd() else "etcd: install etcd-server, or name the binary in $ETCD"
 
 
@@ -51,19 +51,19 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
 
 
 def main() -> int:
-    """Return 0 when nothing was wrong; what cannot be tried here is skipped, and says why."""
+    """Return 0 if all scenarios pass. Those with missing prerequisites are skipped."""
     parser = argparse.ArgumentParser(prog="chaos", description=__doc__)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)} (all)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--loop", choices=("asyncio", "trio"), action="append", help="only this event loop")
     options = parser.parse_args()
     if unknown := set(options.scenarios) - SCENARIOS.keys():
-        parser.error(f"no scenario {', '.join(sorted(unknown))}; there are {', '.join(SCENARIOS)}")
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {', '.join(SCENARIOS)}")
     good = True
     for name in options.scenarios or SCENARIOS:
         scenario, needs = SCENARIOS[name]
         if missing := [lack for need in needs if (lack := need())]:
-            print(f"{name}: skipped, for want of {' and of '.join(missing)}", flush=True)
+            print(f"{name}: skipped, missing {' and '.join(missing)}", flush=True)
             continue
         for backend in options.loop or ("asyncio", "trio"):
             good = run(name, scenario, backend, options.seed) and good
@@ -71,7 +71,7 @@ def main() -> int:
 
 
 def run(name: str, scenario: Scenario, backend: str, seed: int) -> bool:
-    """Try one scenario, tell of it, and return whether nothing was wrong."""
+    """Run one scenario, print its result, and return whether it passed."""
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="orbit-chaos-", ignore_cleanup_errors=True) as directory:
         try:

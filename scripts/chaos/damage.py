@@ -1,4 +1,4 @@
-"""Flipped bits in what was stored."""
+"""Corruption of stored data by bit flips."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from orbit_net.errors import StorageCorrupted
 
 
 def flip(directory: Path, chance: random.Random, names: str = "*") -> Callable[[], object]:
-    """Flip one bit of a file in a directory; return what flips it back."""
+    """Flip one bit of a file in a directory; return a function that restores it."""
     files = sorted(path for path in directory.glob(names) if path.is_file() and path.stat().st_size)
     path = chance.choices(files, [file.stat().st_size for file in files])[0]
     before = path.read_bytes()
@@ -30,9 +30,9 @@ def flip(directory: Path, chance: random.Random, names: str = "*") -> Callable[[
 
 
 def misread(directory: Path, load: Callable[[Path], Any], times: int, chance: random.Random) -> list[str]:
-    """Load copies of a directory with one flipped bit each; return those that are read as something else.
+    """Load copies of a directory with one flipped bit each; return the cases of silent corruption.
 
-    A bit that nobody reads may be flipped: then everything is there.
+    A flip in unused data is acceptable if the content is intact.
     """
     memory = Path("/dev/shm")  # a thousand syncs cost nothing there
     with tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None) as folder:
@@ -53,13 +53,13 @@ def misread(directory: Path, load: Callable[[Path], Any], times: int, chance: ra
 
 
 async def started(command: Sequence[str], advice: str) -> list[str]:
-    """Start a node whose log is damaged; return what is wrong if it runs, or does not say what to do."""
+    """Start a node with a corrupt log; report a violation unless it exits with recovery advice."""
     try:
         ended = await anyio.to_thread.run_sync(
             lambda: subprocess.run(command, capture_output=True, text=True, timeout=HANG, check=False)
         )
     except subprocess.TimeoutExpired:
-        return ["a node runs with a damaged log"]
+        return ["a node started with a corrupt log"]
     if ended.returncode and "StorageCorrupted" in ended.stderr and advice in ended.stderr:
         return []
-    return [f"a node with a damaged log ended with {ended.returncode}, and said {ended.stderr[-300:]!r}"]
+    return [f"a node with a corrupt log exited with {ended.returncode}: {ended.stderr[-300:]!r}"]

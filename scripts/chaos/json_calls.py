@@ -1,4 +1,4 @@
-"""Calls with JSON between the processes of a scenario, by Unix sockets: no cut of the network concerns them."""
+"""JSON control calls between a scenario's processes, over Unix sockets that partitions do not affect."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from orbit_net.server import Service
 _PREFIX = "/orbit.chaos.Scenario/"
 
 
-def door(folder: Path | str, name: str) -> str:
-    """Return the address at which a process is asked."""
+def control_address(folder: Path | str, name: str) -> str:
+    """Return a process's control address."""
     return f"unix:{folder}/{name}.sock"
 
 
@@ -27,7 +27,6 @@ class JsonService(Service):
         self._functions = functions
 
     def __mapping__(self) -> dict[str, Handler]:
-        """Return the handlers."""
         return {f"{_PREFIX}{function.__name__}": self._handler(function) for function in self._functions}
 
     def _handler(self, function: Callable[..., Awaitable[Any]]) -> Handler:
@@ -41,7 +40,6 @@ class JsonStub(Stub):
     """Calls what a :class:`JsonService` serves."""
 
     async def call(self, name: str, *arguments: Any, timeout: float = 30.0) -> Any:
-        """Return what the function returns."""
         return await self._unary_unary(f"{_PREFIX}{name}", list(arguments), dict, timeout=timeout)
 
 

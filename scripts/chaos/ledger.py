@@ -1,4 +1,4 @@
-"""The database of the actors: it outlives all nodes, refuses old fences, and sees who writes."""
+"""The actors' external database, which rejects stale fencing tokens and detects overlapping writers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Book:
 
 
 class Ledger:
-    """``wrong`` lists what no fence may let through; ``refused`` counts what the fences have kept out."""
+    """``wrong`` lists fencing violations; ``refused`` counts rejected stale requests."""
 
     def __init__(self) -> None:
         self.books: dict[str, Book] = {}
@@ -25,7 +25,7 @@ class Ledger:
         self.refused = 0
 
     async def claim(self, key: str, fence: int, node: str) -> int | None:
-        """Give a new activation the number of pages, and keep all older ones out; None for one that is older."""
+        """Fence off older activations and return the page count, or None for a stale activation."""
         book = self.books.setdefault(key, Book())
         if fence < book.fence:
             self.refused += 1
@@ -36,7 +36,7 @@ class Ledger:
         return len(book.pages)
 
     async def save(self, key: str, fence: int, number: int, page: str, began: float) -> bool:
-        """Keep a page of a turn that began at a time of the monotonic clock, which all processes share."""
+        """Store a page. The turn's start time is on the system-wide monotonic clock."""
         book = self.books[key]
         if fence < book.fence:
             self.refused += 1
@@ -48,7 +48,7 @@ class Ledger:
         return True
 
     def lost(self, acknowledged: dict[str, set[str]]) -> list[str]:
-        """Name the pages that somebody was told are written, and that are not there."""
+        """Describe the acknowledged pages that are missing."""
         return [
             f"{page} of {key} was acknowledged and is lost"
             for key, pages in acknowledged.items()

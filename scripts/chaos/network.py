@@ -1,7 +1,7 @@
-"""Hosts in network namespaces of their own, and the packets between them: passed on, late, lost, or cut off.
+"""Hosts in separate network namespaces, with packet delay, loss and partitions.
 
-Each host has a TUN device whose other end is here, so a kernel without netem will do, and nothing of this machine's own
-network is touched. Programs of this process reach the hosts by Unix sockets, which no cut concerns.
+This process forwards packets between the hosts' TUN devices, so netem is not needed and the machine's network is
+unchanged. Control traffic uses Unix sockets, which partitions do not affect.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Network:
         self._remove()
 
     def inside(self, name: str) -> list[str]:
-        """Return what a command begins with to run on a host."""
+        """Return the command prefix that runs a program on a host."""
         return ["ip", "netns", "exec", self._namespace(name)]
 
     def cut(self, one: str, other: str) -> None:
@@ -78,7 +78,7 @@ class Network:
         self._cuts.add(frozenset((_packed(self.hosts[one]), _packed(self.hosts[other]))))
 
     def heal(self) -> None:
-        """Lose nothing any more."""
+        """Remove all partitions."""
         self._cuts.clear()
 
     def _namespace(self, name: str) -> str:
@@ -102,7 +102,7 @@ class Network:
             subprocess.run(["ip", "netns", "del", self._namespace(name)], stderr=subprocess.DEVNULL, check=False)
 
     def _run(self) -> None:
-        """Pass packets on until the end."""
+        """Forward packets until stopped."""
         late: list[tuple[float, int, int, bytes]] = []
         numbers = count()
         devices = list(self._devices.values())

@@ -1,4 +1,4 @@
-"""Raft on real processes: damaged and slow disks, bad links, and leaders that stand still."""
+"""Chaos scenarios for Raft: corrupt and slow disks, lossy links and paused leaders."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from clusters.raft.cluster import Cluster
 from clusters.raft.store import StoreStub
 
 from chaos.damage import flip, misread, started
-from chaos.json_calls import door
+from chaos.json_calls import control_address
 from chaos.network import Network
 from chaos.raft_node import KEYS, LEASE_READS, MANY_KEYS, REPLACE_DAMAGED, SLOW_DISK, SYNC
 from chaos.scenario import HANG, Outcome, Trial, until
@@ -28,8 +28,8 @@ from orbit_net.raft import DurableStorage, Recovered
 _NODE = Path(__file__).with_name("raft_node.py")
 
 
-class BadCluster(Cluster):
-    """Three nodes in bad ``conditions``, which count for those that are started afterwards; in a ``network`` or not."""
+class FaultyCluster(Cluster):
+    """Three nodes, optionally in a ``network``. ``conditions`` apply to nodes started afterwards."""
 
     def __init__(self, trial: Trial, *conditions: str, network: Network | None = None) -> None:
         super().__init__(3, trial.directory, trial.backend)
@@ -40,8 +40,7 @@ class BadCluster(Cluster):
             self.hosts = network.hosts
 
     def command(self, name: str) -> list[str]:
-        """Return what starts a node."""
-        arguments = [name, str(self._trial.directory / name), door(self._trial.directory, name)]
+        arguments = [name, str(self._trial.directory / name), control_address(self._trial.directory, name)]
         others = [f"{peer}={host}" for peer, host in self.hosts.items()]
         prefix = [] if self._network is None else self._network.inside(name)
         node = [sys.executable, str(_NODE), self._trial.backend, *arguments]
@@ -50,7 +49,7 @@ class BadCluster(Cluster):
     def connect(self, host: str, settings: ChannelSettings) -> tuple[Channel, StoreStub]:
         """Return a channel to the store at ``host`` and its stub."""
         [name] = [name for name, address in self.hosts.items() if address == host]
-        channel = Channel(door(self._trial.directory, name), codec=JsonCodec(), settings=settings)
+        channel = Channel(control_address(self._trial.directory, name), codec=JsonCodec(), settings=settings)
         return channel, StoreStub(channel)
 
     async def __aenter__(self) -> Self:
@@ -64,7 +63,7 @@ class BadCluster(Cluster):
         return self
 
     async def agreed(self) -> None:
-        """Wait until all nodes have applied what the leader has, and everybody's word counts."""
+        """Wait until all nodes have caught up with the leader and count towards the quorum."""
 
         async def same() -> bool:
             try:
@@ -76,7 +75,7 @@ class BadCluster(Cluster):
                 return False
             return not found[leaders.pop()]["newcomers"]
 
-        await until(same, "the nodes have agreed")
+        await until(same, "the nodes have converged")
 
 
 class Writers:
@@ -88,7 +87,6 @@ class Writers:
         self._cluster = cluster
 
     async def write(self, number: int) -> None:
-        """Write one key after the other."""
         count = 0
         while True:
             count += 1
@@ -107,7 +105,7 @@ class Writers:
         await until(written, f"{more} writes were acknowledged")
 
     async def lost(self) -> list[str]:
-        """Name what was acknowledged and is not there."""
+        """Describe the acknowledged writes that are missing."""
         lost = []
 
         async def look(key: str, value: int) -> None:
@@ -133,9 +131,9 @@ async def writing(cluster: Cluster) -> AsyncIterator[Writers]:
 
 
 async def flipped_raft_log(trial: Trial) -> Outcome:
-    """One bit of a log is another one: the node refuses to start, and gets everything from the others."""
+    """Corrupt a log: the node must refuse to start, then recover from its peers."""
     times, chance = 200, trial.random
-    async with BadCluster(trial) as cluster:
+    async with FaultyCluster(trial) as cluster:
         async with writing(cluster) as writers:
             await writers.progress(100)
         await cluster.put("precious", "still here")
@@ -156,8 +154,8 @@ async def flipped_raft_log(trial: Trial) -> Outcome:
             value = await cluster.get("precious")
             wrong += await writers.lost()
     if value != "still here":
-        wrong.append(f"the precious value is {value!r}")
-    return Outcome(f"{times + 1} flipped bits, and a node that began again without its log", wrong)
+        wrong.append(f"the committed value changed to {value!r}")
+    return Outcome(f"{times + 1} flipped bits, and a node restarted without its log", wrong)
 
 
 def _load(directory: Path) -> Recovered:
@@ -170,9 +168,9 @@ def _load(directory: Path) -> Recovered:
 
 
 async def stale_reads(trial: Trial) -> Outcome:
-    """A leader stands still while others write, and is asked as soon as it goes on."""
+    """Pause a leader while others write, and read from it as soon as it resumes."""
     stale, answers, refusals, pauses = [], 0, 0, 10
-    async with BadCluster(trial, LEASE_READS) as cluster:
+    async with FaultyCluster(trial, LEASE_READS) as cluster:
         for number in range(pauses):
             await cluster.put("value", 2 * number)
             leader = await cluster.leader()
@@ -189,7 +187,7 @@ async def stale_reads(trial: Trial) -> Outcome:
                 else:
                     answers += 1
                     if value < newest:
-                        stale.append(f"{leader} said {value} when it was {newest}")
+                        stale.append(f"stale read: {leader} returned {value}, expected {newest}")
 
             async with anyio.create_task_group() as tasks:
                 for _ in range(20):
@@ -199,12 +197,12 @@ async def stale_reads(trial: Trial) -> Outcome:
                 for _ in range(20):
                     await read()
             await cluster.agreed()
-    done = f"{pauses} leaders paused, and asked {answers + refusals} times; {refusals} refused, {len(stale)} stale"
+    done = f"{pauses} leaders paused, {answers + refusals} reads; {refusals} rejected, {len(stale)} stale"
     return Outcome(done, stale)
 
 
-async def _put_elsewhere(cluster: BadCluster, paused: str, value: int) -> None:
-    """Write by a leader that runs."""
+async def _put_elsewhere(cluster: FaultyCluster, paused: str, value: int) -> None:
+    """Write through a leader that is not paused."""
     others = [name for name in cluster.hosts if name != paused]
 
     async def put() -> bool:
@@ -221,19 +219,19 @@ async def _put_elsewhere(cluster: BadCluster, paused: str, value: int) -> None:
 
 async def slow_disks(trial: Trial) -> Outcome:
     """Syncs take 80 ms, and leaders are killed."""
-    async with BadCluster(trial, SLOW_DISK) as cluster:
+    async with FaultyCluster(trial, SLOW_DISK) as cluster:
         return await _kill_leaders(cluster, f"syncs of {SYNC * 1000:.0f} ms")
 
 
 async def slow_links(trial: Trial) -> Outcome:
     """Packets take 100 ± 75 ms, one in twenty is lost, and leaders are killed."""
     with Network(["a", "b", "c"], seed=trial.seed) as network:
-        async with BadCluster(trial, network=network) as cluster:
+        async with FaultyCluster(trial, network=network) as cluster:
             network.delay, network.loss = (0.025, 0.175), 0.05
             return await _kill_leaders(cluster, "links of 100 ± 75 ms that lose 5 %")
 
 
-async def _kill_leaders(cluster: BadCluster, conditions: str, times: int = 3) -> Outcome:
+async def _kill_leaders(cluster: FaultyCluster, conditions: str, times: int = 3) -> Outcome:
     gaps = []
     async with writing(cluster) as writers:
         for _ in range(times):
@@ -253,9 +251,9 @@ async def _kill_leaders(cluster: BadCluster, conditions: str, times: int = 3) ->
 
 
 async def snapshots(trial: Trial) -> Outcome:
-    """The log is compacted with 100,000 keys in the store, and the leader leads on."""
+    """Compact the log with 100,000 keys in the store; the leader must not change."""
     tries = 3
-    async with BadCluster(trial, MANY_KEYS) as cluster:
+    async with FaultyCluster(trial, MANY_KEYS) as cluster:
         for _ in range(tries):
             before, taken = await _term(cluster), _snapshots(trial.directory)
 
@@ -273,7 +271,7 @@ async def snapshots(trial: Trial) -> Outcome:
     return Outcome(done, [f"an election in each of {tries} tries"])
 
 
-async def _term(cluster: BadCluster) -> int:
+async def _term(cluster: FaultyCluster) -> int:
     return int((await cluster.stubs[await cluster.leader()].status(timeout=HANG))["term"])
 
 

@@ -1,6 +1,6 @@
-"""A node of Raft in bad conditions: ``raft_node.py BACKEND NAME DIRECTORY ENTRY CONDITIONS NAME=HOST…``.
+"""A Raft node with injected faults: ``raft_node.py BACKEND NAME DIRECTORY ENTRY CONDITIONS NAME=HOST…``.
 
-``CONDITIONS`` are some of those below, joined by commas.
+``CONDITIONS`` is a comma-separated list of the conditions defined below.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ KEYS = 100_000
 
 
 class SlowFiles(LocalFiles):
-    """A disk that takes its time."""
+    """A disk with slow syncs."""
 
     def open(self, path: Path, *, create: bool = False) -> OpenFile:
         """Open a file whose syncs are slow."""

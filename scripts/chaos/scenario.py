@@ -1,4 +1,4 @@
-"""What a scenario is given, and what it gives back."""
+"""The parameters and the result of a chaos scenario."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HANG: Final = 60.0
 
 @dataclass(frozen=True)
 class Trial:
-    """One run: on which event loop, with which files, and by which chance."""
+    """The event loop, folder and seed of one run."""
 
     backend: str
     directory: Path
@@ -24,22 +24,22 @@ class Trial:
 
     @property
     def random(self) -> random.Random:
-        """The same numbers each time."""
+        """A seeded random generator."""
         return random.Random(self.seed)
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """``done`` says what was done, and how much; ``wrong`` lists what must not be."""
+    """``done`` summarizes the run; ``wrong`` lists invariant violations."""
 
     done: str
     wrong: list[str] = field(default_factory=list)
 
 
 async def until(condition: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Wait for other processes, which can only be asked. Raises :class:`TimeoutError` for what hangs."""
+    """Poll until a condition holds. Raises :class:`TimeoutError`."""
     with anyio.move_on_after(HANG) as limit:
         while not await condition():
             await anyio.sleep(0.02)
     if limit.cancelled_caught:
-        raise TimeoutError(f"{HANG:.0f} s have passed, and {what} not")
+        raise TimeoutError(f"timed out after {HANG:.0f} s waiting until {what}")

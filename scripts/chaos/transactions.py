@@ -1,4 +1,4 @@
-"""Transactions on real processes: damaged logs, a clock that was set, and many who want the same."""
+"""Chaos scenarios for transactions: corrupt logs, clock jumps and contention."""
 
 from __future__ import annotations
 
@@ -26,13 +26,12 @@ class WrongClocks(Cluster):
     """Nodes whose clocks can be set."""
 
     def command(self, name: str) -> list[str]:
-        """Return what starts a node."""
         python, *script = super().command(name)
         return [python, _CLOCK, *script]
 
 
 async def flipped_transaction_log(trial: Trial) -> Outcome:
-    """One bit of a decision or a vote is another one: the node refuses to start, and no money vanishes."""
+    """Corrupt a decision or vote log: the node must refuse to start, and money must be conserved."""
     times, chance, told = 100, trial.random, dict[str, str]()
     async with Cluster(3, trial.directory, trial.backend, accounts=6) as cluster:
         async with anyio.create_task_group() as tasks:
@@ -148,9 +147,9 @@ async def contention(trial: Trial) -> Outcome:
             tasks.cancel_scope.cancel()
         await settle(cluster)
         states = [state for stub in cluster.stubs.values() for state in (await stub.states(timeout=10.0)).values()]
-    wrong = [f"{given_up} transfers were given up"] if given_up else []
+    wrong = [f"{given_up} transfers were abandoned"] if given_up else []
     total, expected = sum(state["balance"] for state in states), INITIAL * len(states)
     if total != expected:
-        wrong.append(f"there is {total} instead of {expected}")
+        wrong.append(f"the total balance is {total}, expected {expected}")
     done = f"{_CLIENTS} clients on {len(places)} accounts: {rate:.0f} commits a second, {min(served)} at least for each"
     return Outcome(f"{done}, {most} attempts at most", wrong)

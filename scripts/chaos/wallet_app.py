@@ -60,5 +60,4 @@ class Wallet(Actor[Purse]):
         return len(self.state.entries) - 1
 
     async def read(self) -> Purse:
-        """Return the state."""
         return self.state

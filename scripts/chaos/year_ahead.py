@@ -1,6 +1,6 @@
-"""Runs a script whose clock on the wall can be a year ahead: ``year_ahead.py SCRIPT ARGUMENT…``.
+"""Run a script with an adjustable wall clock: ``year_ahead.py SCRIPT ARGUMENT…``.
 
-SIGUSR1 sets the clock of the process, and SIGUSR2 sets it right again.
+SIGUSR1 moves the process's clock a year ahead, and SIGUSR2 restores it.
 """
 
 from __future__ import annotations
@@ -15,18 +15,17 @@ _YEAR: Final = 365 * 86_400.0
 
 
 class Clock:
-    """In the place of :func:`time.time`."""
+    """A replacement for :func:`time.time`."""
 
     def __init__(self) -> None:
         self.ahead = 0.0
         self._real = time.time
 
     def __call__(self) -> float:
-        """Return the time of day, or what it is taken for."""
         return self._real() + self.ahead
 
     def set(self, number: int, frame: object) -> None:
-        """Take a signal."""
+        """Handle SIGUSR1 and SIGUSR2."""
         self.ahead = _YEAR if number == signal.SIGUSR1 else 0.0
 
 

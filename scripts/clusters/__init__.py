@@ -1,1 +1,1 @@
-"""Clusters of real processes, for benchmarks, kills and the demo: one way to start, ask and kill nodes."""
+"""Multi-process clusters for benchmarks, crash tests and the demo."""

@@ -1,4 +1,4 @@
-"""How a member of an etcd is started, in a cluster of one or of several."""
+"""The command line of an etcd member."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def find_etcd() -> str | None:
 
 
 def etcd_command(binary: str, name: str, directory: Path, client: str, peers: Mapping[str, str]) -> list[str]:
-    """Return what starts the member ``name``; ``client`` and ``peers``, its own included, are hosts with ports."""
+    """Return the command line of the member ``name``. ``client`` and ``peers`` (itself included) are host:port."""
     urls = {member: f"http://{address}" for member, address in peers.items()}
     command = [binary, "--name", name, "--data-dir", str(directory)]
     command += ["--listen-client-urls", f"http://{client}", "--advertise-client-urls", f"http://{client}"]

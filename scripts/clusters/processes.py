@@ -1,4 +1,4 @@
-"""Processes that a script starts, asks and kills, and nodes that are such processes."""
+"""Management of child processes and of the cluster nodes that run in them."""
 
 from __future__ import annotations
 
@@ -24,10 +24,7 @@ _SETTINGS: Final = ChannelSettings(connect_timeout=2.0, backoff=BackoffPolicy(in
 
 
 class Processes:
-    """Processes by their names: started, heard line by line, and ended whatever happens.
-
-    Leaving the block kills those that still run.
-    """
+    """Named child processes with line-based output. Exiting the context kills those still running."""
 
     def __init__(self) -> None:
         self._running: dict[str, subprocess.Popen[str]] = {}
@@ -49,7 +46,7 @@ class Processes:
         output: int | IO[str] = subprocess.PIPE,
         folder: Path | None = None,
     ) -> None:
-        """Start what does not run, in ``folder``; DEVNULL or a file as ``output`` takes its errors as well."""
+        """Start a process in ``folder``. If ``output`` is DEVNULL or a file, it also receives stderr."""
         self._running[name] = subprocess.Popen(
             command,
             stdin=subprocess.PIPE,
@@ -64,7 +61,7 @@ class Processes:
         return self._running[name].poll()
 
     def read_line(self, name: str) -> str:
-        """Wait for the next line of a process; empty when it ends before it says one."""
+        """Return a process's next output line, or an empty one if it has exited."""
         stream = self._running[name].stdout
         assert stream is not None
         return stream.readline().strip()
@@ -81,11 +78,10 @@ class Processes:
         return code
 
     def signal(self, name: str, number: int) -> None:
-        """Send a signal to a process."""
         self._running[name].send_signal(number)
 
     def kill(self, name: str) -> None:
-        """End a process at once: SIGKILL."""
+        """Kill the process with SIGKILL."""
         process = self._running.pop(name)
         process.kill()
         process.wait()
@@ -94,13 +90,11 @@ class Processes:
                 stream.close()
 
     def kill_all(self) -> None:
-        """End all of them."""
         for name in list(self._running):
             self.kill(name)
 
     @property
     def pids(self) -> list[int]:
-        """The processes."""
         return [process.pid for process in self._running.values()]
 
 
@@ -119,7 +113,7 @@ class NodeProcesses(ABC, Generic[Stub]):
 
     @abstractmethod
     def command(self, name: str) -> list[str]:
-        """Return what starts a node."""
+        """Return a node's command line."""
 
     @abstractmethod
     def connect(self, host: str, settings: ChannelSettings) -> tuple[Channel, Stub]:
@@ -159,7 +153,7 @@ class NodeProcesses(ABC, Generic[Stub]):
         return await anyio.to_thread.run_sync(self.processes.wait, name, abandon_on_cancel=True)
 
     def kill(self, name: str) -> None:
-        """End a node at once: SIGKILL."""
+        """Kill the process with SIGKILL."""
         self.processes.kill(name)
 
 

@@ -23,9 +23,9 @@ _SECONDS = 300
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run; return the exit code: 0 also where the runner cannot be had, unless CI says that it must."""
+    """Return the exit status: 0 also if the runner is unavailable, except in CI."""
     parser = argparse.ArgumentParser(prog="conformance", description=__doc__)
-    parser.add_argument("--verbose", action="store_true", help="print each failure whole")
+    parser.add_argument("--verbose", action="store_true", help="print each failure in full")
     options = parser.parse_args(arguments)
     try:
         runner = find(_FOLDER)
@@ -78,5 +78,5 @@ def _report(result: tuple[int, str], *, verbose: bool) -> int:
         print(f"  {failure[0]} {failure[1] if verbose else failure[1][:160]}")
     if code and (verbose or not summaries):
         print(text)
-    print("\n".join(summaries) or f"the runner ended with {code}")
+    print("\n".join(summaries) or f"the runner exited with {code}")
     return code

@@ -1,4 +1,4 @@
-"""Find the conformance runner: by the environment, or in the npm package that carries it."""
+"""Locate the conformance runner through an environment variable or its npm package."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SECONDS = 240
 
 
 class Unavailable(Exception):
-    """The runner cannot be had here; the text says why, and what would help."""
+    """The runner cannot be obtained. The message gives the cause and the remedy."""
 
 
 @dataclass(frozen=True)
@@ -48,7 +48,7 @@ def find(folder: Path) -> Runner:
 
 def _install(folder: Path) -> None:
     if shutil.which("npm") is None:
-        raise Unavailable("npm is not here to fetch the runner; set PROTOBUF_CONFORMANCE_RUNNER to one")
+        raise Unavailable("cannot fetch the runner: npm not found; set PROTOBUF_CONFORMANCE_RUNNER")
     folder.mkdir(exist_ok=True)
     (folder / "package.json").write_text('{"private": true}\n')
     _run(["npm", "install", "--no-audit", "--no-fund", "--no-package-lock", f"{_PACKAGE}@{_VERSION}"], folder)
@@ -104,9 +104,9 @@ def _run(command: list[str], folder: Path) -> None:
     try:
         subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True, timeout=_SECONDS)
     except FileNotFoundError:
-        raise Unavailable(f"{command[0]} is not here; set PROTOBUF_CONFORMANCE_RUNNER") from None
+        raise Unavailable(f"{command[0]} not found; set PROTOBUF_CONFORMANCE_RUNNER") from None
     except subprocess.TimeoutExpired:
-        raise Unavailable(f"{command[0]} did not end within {_SECONDS} s") from None
+        raise Unavailable(f"{command[0]} timed out after {_SECONDS} s") from None
     except subprocess.CalledProcessError as error:
         last = (error.stderr or error.stdout or "").strip().splitlines()[-1:]
         raise Unavailable(f"{' '.join(command[:2])} failed: {''.join(last)}") from None

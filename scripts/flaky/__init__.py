@@ -1,1 +1,1 @@
-"""Bad conditions for the suite: a busy machine, and processes that stand still for a while."""
+"""Detection of flaky tests under CPU load and random process pauses."""

@@ -1,8 +1,7 @@
-"""Repeats the suite on a machine made slow: ``python scripts/flaky RUNS [--seed N] [-- PYTEST-ARGUMENT...]``.
+"""Repeat the suite on an overloaded machine: ``python scripts/flaky RUNS [--seed N] [-- PYTEST-ARGUMENT...]``.
 
-Four tests at a time want each core, and one process of the run after the other is stopped for a while, at random. A
-test that fails here and not alone hangs on real time being short: mend the test, or the race. The seed of a run is also
-that of the library's jitter: ``TEST_ORBIT_NET_SEED=n pytest ...`` repeats it.
+Four tests run per core, and random processes are paused. A test that fails only here depends on timing or has found a
+race. A run's seed also seeds the library's jitter: reproduce it with ``TEST_ORBIT_NET_SEED=n pytest ...``.
 """
 
 import sys

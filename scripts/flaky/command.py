@@ -1,4 +1,4 @@
-"""The command: runs, conditions, and the list of what has failed."""
+"""Run the test suite repeatedly under load, and list the tests that fail."""
 
 from __future__ import annotations
 
@@ -53,12 +53,12 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     arguments, pytest = arguments[:at], arguments[at + 1 :]
     parser = argparse.ArgumentParser(prog="flaky", description=__doc__)
     cores = os.cpu_count() or 1
-    parser.add_argument("runs", type=int, nargs="?", default=1, help="how often (1)")
-    parser.add_argument("--seed", type=int, help="of the first run; each further run has the next one")
-    parser.add_argument("--workers", type=int, default=4 * cores, help=f"tests at a time ({4 * cores}: four a core)")
-    parser.add_argument("--load", type=int, default=0, help="busy processes beside the tests (0)")
+    parser.add_argument("runs", type=int, nargs="?", default=1, help="number of runs (default 1)")
+    parser.add_argument("--seed", type=int, help="seed of the first run, incremented for each run")
+    parser.add_argument("--workers", type=int, default=4 * cores, help=f"parallel tests (default {4 * cores})")
+    parser.add_argument("--load", type=int, default=0, help="extra busy-looping processes (default 0)")
     parser.add_argument(
-        "--stop", type=float, default=1.0, help="seconds that a process is stopped at most (1); 0: never"
+        "--stop", type=float, default=1.0, help="longest process pause in seconds (default 1); 0 disables pauses"
     )
     parser.add_argument("--keep", type=Path, help="a folder for the output of runs in which a test has failed")
     options = parser.parse_args(arguments)
@@ -67,7 +67,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 
 
 def run(root: Path, options: argparse.Namespace, seed: int) -> tuple[list[str], int]:
-    """Run the suite once in bad conditions; return the names of the tests that failed, and how many there were."""
+    """Run the suite once under load; return the failed tests' names and the test count."""
     with tempfile.TemporaryDirectory() as folder:
         report, output = Path(folder) / "report.xml", Path(folder) / "output.txt"
         command = [sys.executable, "-P", "-m", "pytest", *options.pytest, f"--junitxml={report}"]
@@ -79,7 +79,7 @@ def run(root: Path, options: argparse.Namespace, seed: int) -> tuple[list[str], 
         failed, counted = read(report)
         # One that was interrupted, or broke down, has told of no failure, and has not run all tests either.
         if tests.returncode and counted and not failed:
-            failed = [f"pytest itself, which ended with {tests.returncode}"]
+            failed = [f"pytest exited with {tests.returncode}"]
         if (failed or not counted) and options.keep is not None:
             options.keep.mkdir(parents=True, exist_ok=True)
             kept = options.keep / f"{time.time_ns()}.txt"
@@ -89,7 +89,7 @@ def run(root: Path, options: argparse.Namespace, seed: int) -> tuple[list[str], 
 
 
 def read(report: Path) -> tuple[list[str], int]:
-    """Return the names of the failed tests, and the number of all; of a run that has died, nothing."""
+    """Return the failed tests' names and the test count; both are empty if pytest crashed."""
     if not report.exists():
         return [], 0
     cases = list(ElementTree.parse(report).iter("testcase"))

@@ -1,4 +1,4 @@
-"""What makes a machine slow, and keeps it so only while it is asked for. Linux: it reads /proc."""
+"""Context managers that add CPU load and pause processes. Linux only: reads /proc."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PAUSE = (0.1, 1.0)
 
 
 class Load:
-    """Processes that do nothing as fast as they can."""
+    """Busy-looping processes."""
 
     def __init__(self, processes: int) -> None:
         self._wanted = processes
@@ -46,7 +46,7 @@ class Load:
 
 
 class Stops:
-    """Stops one process under ``root`` after the other for up to ``longest`` seconds; all go on at the end."""
+    """Pauses processes under ``root``, one at a time, for up to ``longest`` seconds. Resumes all on exit."""
 
     def __init__(self, root: int, longest: float, random: Random) -> None:
         self._root = root

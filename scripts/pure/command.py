@@ -1,4 +1,4 @@
-"""An environment of pure wheels, and pairs of processes in it."""
+"""Build an environment from pure wheels, and run client and server processes in it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _CONVERSATION = Path(__file__).with_name("conversation.py")
 
 
 def main() -> int:
-    """Prove it for the wheel that the arguments name."""
+    """Check the wheel given in the arguments."""
     parser = argparse.ArgumentParser(description="Prove that orbit_net runs without compiled code.")
     parser.add_argument("wheel", type=Path, help="the wheel of orbit_net")
     parser.add_argument("venv", type=Path, help="the environment of make test")

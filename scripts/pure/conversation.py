@@ -1,4 +1,4 @@
-"""A server process and a client process that talk, and then look for compiled code among their modules.
+"""A server and a client process that exchange calls, then check that they loaded no compiled module.
 
     python -I conversation.py serve LOOP              prints its address, and ends with its input
     python -I conversation.py call LOOP ADDRESS
@@ -65,8 +65,6 @@ UNARY, STREAM = "/pure.Echo/Once", "/pure.Echo/Again"
 
 
 class Echo(Service):
-    """Answers with what it is given."""
-
     async def once(self, request: bytes) -> bytes:
         return request
 

@@ -1,6 +1,6 @@
-"""Builds the sdist and the wheel, checks them, and tries each where nothing else is installed (``make release``).
+"""Build and check the sdist and the wheel, and test each in a clean environment (``make release``).
 
-What it leaves in dist/ can be uploaded: both, and a bill of materials (CycloneDX) of what an installation has.
+Writes both to dist/, with a CycloneDX software bill of materials.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ anyio.run(main)
 
 
 def main() -> int:
-    """Return 0 when there is something to release."""
+    """Return 0 if the release checks pass."""
     run(sys.executable, "-m", "hatchling", "build", "--clean")
     [sdist], [wheel] = DIST.glob("*.tar.gz"), DIST.glob("*.whl")
     version = wheel.name.split("-")[1]
@@ -46,7 +46,7 @@ def main() -> int:
         print("the sdist works", flush=True)
         bill = DIST / f"orbit_net-{version}.cdx.json"
         run(sys.executable, "-m", "cyclonedx_py", "environment", "--output-file", str(bill), str(python))
-    print(f"{bill.name} lists what an installation has")
+    print(f"wrote the bill of materials {bill.name}")
     if not dated:
         print(f"not to be released yet: CHANGELOG.md has no heading '## [{version}] - YYYY-MM-DD'")
     return 0 if dated else 1
@@ -71,7 +71,7 @@ def try_out(interpreter: str, package: Path, folder: Path) -> Path:
 
 
 def run(*command: str) -> None:
-    """Run a command in the root; its failure is that of the release."""
+    """Run a command in the repository root. A failure aborts the release."""
     subprocess.run(command, cwd=ROOT, check=True)
 
 

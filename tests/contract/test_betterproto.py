@@ -17,7 +17,7 @@ from orbit_net.client import Channel, ConnectionPool
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.testing import ChannelFor
-from support.timeouts import HANG, until_begun
+from support.timeouts import HANG, retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -460,7 +460,7 @@ async def test_deadline_fails_each_betterproto_rpc_kind_and_cancels_the_handler(
                 await _call(stub, kind, relay.Note(), **given)
             assert caught.value.status is Status.DEADLINE_EXCEEDED
 
-        await until_begun(call, begun.is_set)
+        await retry_until_started(call, begun.is_set)
         await cancelled.wait()
 
 

@@ -18,7 +18,7 @@ from grpclib.encoding.proto import ProtoStatusDetailsCodec
 from orbit_net.client import Channel
 from orbit_net.server import Server, ServerSettings
 from support.grpclib_peer import grpclib_server, in_thread
-from support.timeouts import until_begun
+from support.timeouts import retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -170,7 +170,7 @@ async def test_deadline_of_a_grpclib_client_cancels_our_handler(plugin):
                 await plugin.RelayStub(channel).Chat([plugin.Note(text="wait")], timeout=timeout)
 
     async with our_server(plugin, on_wait=waiting.set, on_cancel=cancelled.set) as (host, port):
-        await until_begun(lambda timeout: in_thread(run, host, port, timeout), waiting.is_set)
+        await retry_until_started(lambda timeout: in_thread(run, host, port, timeout), waiting.is_set)
         await cancelled.wait()
 
 
@@ -222,7 +222,7 @@ async def test_our_deadline_and_cancellation_cancel_a_grpclib_handler(plugin, ho
                         await stub.Chat([plugin.Note(text="wait")], timeout=timeout)
                     assert caught.value.status is Status.DEADLINE_EXCEEDED
 
-                await until_begun(call, waiting.is_set)
+                await retry_until_started(call, waiting.is_set)
             else:
                 async with stub.Chat.open() as stream:
                     await stream.send_message(plugin.Note(text="wait"))

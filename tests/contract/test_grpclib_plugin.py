@@ -13,7 +13,7 @@ from grpclib.const import Status
 from orbit_net.client import Channel, ClientStream
 from orbit_net.server import Server, current_call
 from support.settle import until
-from support.timeouts import until_begun
+from support.timeouts import retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -239,7 +239,7 @@ async def test_timeout_fails_each_grpclib_rpc_kind_and_cancels_the_handler(plugi
                 await _call(plugin, stub, method, timeout=timeout)
             assert caught.value.status is Status.DEADLINE_EXCEEDED
 
-        await until_begun(call, begun.is_set)
+        await retry_until_started(call, begun.is_set)
         await cancelled.wait()
 
 

@@ -19,7 +19,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net.server import ServerSettings, current_call
 from support.echo import Echo
 from support.grpcio_peer import CLIENT, Signal, in_thread, our_server
-from support.timeouts import HANG, until_begun
+from support.timeouts import HANG, retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -305,7 +305,7 @@ async def test_grpcio_client_deadline_fails_the_call_and_cancels_our_handler():
             error = await in_thread(failing, stub.unary, b"", timeout=timeout)
             assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
-        await until_begun(call, service.begun.is_set)
+        await retry_until_started(call, service.begun.is_set)
         await service.cancelled.wait()
 
 
@@ -335,7 +335,7 @@ async def test_our_server_enforces_the_grpc_timeout_header_itself():
             error = await in_thread(call, stub, timeout)
             assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
-        await until_begun(overdue, service.begun.is_set)
+        await retry_until_started(overdue, service.begun.is_set)
         await service.cancelled.wait()
 
 

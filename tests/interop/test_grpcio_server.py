@@ -20,7 +20,7 @@ from orbit_net.errors import RpcError
 from support.echo import Echo, EchoStub, RawCodec
 from support.grpcio_peer import GrpcioEcho, Signal, grpcio_server, in_thread, our_client, our_server
 from support.settle import until
-from support.timeouts import until_begun
+from support.timeouts import retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -279,7 +279,7 @@ async def test_our_deadline_fails_the_call_and_cancels_the_grpcio_handler():
                 await stub.unary(b"", timeout=timeout)
             assert caught.value.status is Status.DEADLINE_EXCEEDED
 
-        await until_begun(call, service.begun.is_set)
+        await retry_until_started(call, service.begun.is_set)
         await service.cancelled.wait()
 
 

@@ -1,1 +1,1 @@
-"""What tests use together: peers that misbehave, doubles, processes, clusters and simulations."""
+"""Shared test support: misbehaving peers, test doubles, processes, clusters and simulations."""

@@ -1,4 +1,4 @@
-"""Several servers in memory behind one channel: calls go to them in turn, over lines that take their time."""
+"""In-memory servers behind one round-robin channel, with simulated latency."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from math import inf
@@ -55,7 +55,7 @@ def slow_line(tasks, latency):
 
 @asynccontextmanager
 async def backends(*services, latency=None, **options):
-    """Give ``(channel, stub)`` to one server for each of ``services``, which take the calls in turn."""
+    """Yield ``(channel, stub)``, balanced round-robin over one server for each of ``services``."""
     async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
         servers = [await stack.enter_async_context(Server([service], codec=RawCodec())) for service in services]
 

@@ -1,4 +1,4 @@
-"""What the nodes of ``tests/cluster/node/test_processes.py`` run: ``orbit-net serve support.bank_node:new_node``."""
+"""The application of ``tests/cluster/node/test_processes.py``: ``orbit-net serve support.bank_node:new_node``."""
 
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference, key_of
@@ -8,13 +8,10 @@ INITIAL = 100
 
 
 class Counter:
-    """Counts what it is asked to."""
-
     def __init__(self, reference):
         self.count = 0
 
     async def add(self, number: int) -> int:
-        """Add a number."""
         self.count += number
         return self.count
 
@@ -23,11 +20,9 @@ class Purse:
     """Money that takes part in transactions."""
 
     def initial(self, actor):
-        """Begin with some."""
         return INITIAL
 
     def apply(self, state, operation):
-        """Change by an amount."""
         if state + operation.operation_data < 0:
             raise TransactionRefused("there is not so much")
         return state + operation.operation_data
@@ -48,7 +43,7 @@ class Teller:
         return "done"
 
     async def balances(self, names: list[str]) -> dict[str, int]:
-        """Tell what the purses had at one moment."""
+        """Return a consistent snapshot of the balances."""
         found = await self._coordinator.snapshot([purse(name) for name in names])
         return {str(reference.key): balance for reference, balance in found.items()}
 
@@ -59,7 +54,6 @@ def purse(name):
 
 
 def new_node(config):
-    """Return a node with all of them."""
     node = OrbitNode(config)
     node.register(Counter)
     node.register(Teller, factory=lambda reference: Teller(node))

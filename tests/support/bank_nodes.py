@@ -33,10 +33,7 @@ CONFIG = {
 
 
 class TellerStub(Stub):
-    """Asks a node of the bank."""
-
     async def ask(self, method, request=None):
-        """Call a method."""
         return await self._unary_unary(f"/test.Teller/{method}", request, dict, timeout=HANG)
 
 
@@ -67,7 +64,7 @@ class Nodes:
             self.fronts[name], self.pages[name] = line.split()
 
     async def leader(self, name):
-        """Return whom a node has for the leader, once it has one."""
+        """Wait until a node knows a leader, and return it."""
         async with Channel(self.fronts[name], codec=JsonCodec()) as channel:
             return await TellerStub(channel).ask("Leader")
 
@@ -77,7 +74,7 @@ class Nodes:
         self._running.pop(name).stdout.close()
 
     def kill(self, *names):
-        """End some, or all of them, at once."""
+        """Kill the given nodes, or all."""
         for name in names or list(self._running):
             process = self._running.pop(name)
             process.kill()
@@ -97,7 +94,7 @@ class Nodes:
 
 @asynccontextmanager
 async def bank(backend, folder):
-    """Give the nodes, and the names of the leader and the two others."""
+    """Yield the nodes, and the names of the leader and the two others."""
     async with etcd() as [server]:
         nodes = Nodes(backend, server.endpoint, folder)
         try:

@@ -1,4 +1,4 @@
-"""The raw-bytes service of :mod:`support.echo`, for code that blocks."""
+"""Blocking API helpers for the service of :mod:`support.echo`."""
 
 from contextlib import contextmanager
 
@@ -24,7 +24,7 @@ class BlockingEchoStub(sync.Stub):
 
 @contextmanager
 def serving(service=None, **options):
-    """Give a stub of a service that a server in this process has."""
+    """Yield a stub of a service that a server in this process has."""
     with sync.Server([service or Echo()], codec=RawCodec()) as server:
         [target] = server.listen("127.0.0.1:0")
         with sync.Channel(target, codec=RawCodec(), **options) as channel:

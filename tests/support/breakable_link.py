@@ -1,15 +1,15 @@
-"""A line of one client that a test can silence or sever, beside lines of others to the same servers."""
+"""A network link of one client that a test can stall or disconnect without affecting other clients."""
 
 from anyio.abc import ByteStream
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net.errors import ConnectError
 
-__all__ = ["Cable"]
+__all__ = ["BreakableLink"]
 
 
-class Cable:
-    """Connects by ``connect(target)``, a network's; its own :meth:`connect` is a connector of nodes and resolvers."""
+class BreakableLink:
+    """Wraps a network's ``connect(target)``. Pass its :meth:`connect` to nodes and resolvers as their connector."""
 
     def __init__(self, connect):
         self._connect = connect
@@ -18,23 +18,22 @@ class Cable:
         self._silent = self._severed = False
 
     def silence(self):
-        """Let no byte pass, and tell nobody: what is on its way arrives when the line is restored."""
+        """Stall traffic silently. Data in flight arrives when the link is restored."""
         self._silent = True
 
     async def sever(self):
-        """Break what is connected, and refuse what would be."""
+        """Break existing connections and refuse new ones."""
         self._severed = True
         streams, self._streams = self._streams, set()
         for stream in streams:
             await stream.aclose()
 
     def restore(self):
-        """Let everything pass."""
         self._silent = self._severed = False
         self._changed.set()
 
     async def flows(self):
-        """Wait while the line is silent."""
+        """Wait while the link is stalled."""
         while self._silent:
             await self._changed.wait()
 

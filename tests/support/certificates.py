@@ -1,4 +1,4 @@
-"""Certificates made for a test: authorities, servers, clients, good and bad."""
+"""Valid and invalid test certificates for CAs, servers and clients."""
 
 import datetime
 import os
@@ -44,7 +44,7 @@ class Authority:
         self.pem = Pair(key, subject=name, start=NOW - 10 * DAY, end=NOW + 10 * DAY, **self._issuer).chain
 
     def issue(self, common_name="node-1", *, hosts=HOSTS, start=NOW - DAY, end=NOW + DAY):
-        """Return a new pair that is good for both sides; ``hosts`` None leaves its alternative names out."""
+        """Issue a certificate for client and server use. If ``hosts`` is None, it has no alternative names."""
         return Pair(x509.Key(), subject=common_name, start=start, end=end, hosts=hosts, **self._issuer)
 
     def revoke(self, *pairs):
@@ -55,12 +55,11 @@ class Authority:
         )
 
     def expired(self, common_name="node-1", **options):
-        """Return a pair whose time is over."""
         return self.issue(common_name, start=NOW - 3 * DAY, end=NOW - 2 * DAY, **options)
 
 
 class Site:
-    """An authority with a server and a client of it, their files in a directory, and a stranger of an authority."""
+    """A CA with server and client certificates in a directory, and a second, untrusted CA."""
 
     def __init__(self, directory):
         self.directory = Path(directory)
@@ -92,7 +91,7 @@ class Site:
 
 
 class NodeFiles:
-    """The files of one side, which change; it trusts the authorities in its CA file, and asks whoever calls for one."""
+    """One endpoint's replaceable mutual TLS files: certificate, key and trusted CAs."""
 
     POLL = 0.02
 
@@ -113,7 +112,7 @@ class NodeFiles:
         os.replace(new, self.ca)
 
     def renew(self):
-        """Write a new pair in place, the two files one after the other, as a careless tool does."""
+        """Overwrite the certificate and the key non-atomically."""
         pair = self.authority.issue(hosts=self.hosts)
         pair.write(self.directory)
         self.serial = pair.serial

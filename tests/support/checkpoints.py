@@ -9,10 +9,10 @@ MOST = 300
 _numbers = count()
 
 
-class Knife:
-    """Cancels what it is given after a number of scheduling steps; ``cut`` tells whether that came in time.
+class Canceller:
+    """Cancels an operation after ``ticks`` scheduling steps. ``cut`` is whether it was still running.
 
-    ``number`` is that of no other knife, though it may be the second with its ``ticks``: a name for what must be new.
+    ``number`` is unique to each instance, for naming resources that must be new.
     """
 
     def __init__(self, ticks):
@@ -47,22 +47,21 @@ class Knife:
 
 
 async def at_every_checkpoint(scenario, *, least=1, most=MOST, stride=1.0):
-    """Run ``scenario(knife)`` with ever later cuts until the knife comes too late; return the number of cuts.
+    """Run ``scenario(canceller)`` with ever later cancellation until it completes; return the cancellation count.
 
-    ``stride`` above 1 lets the cuts lie ever further apart: what waits for another process takes as many steps as that
-    process takes time, which on a busy machine is any number of them, so ``most`` does not hold then. Its answer may
-    also be there before the knife, which is then tried again.
+    A ``stride`` above 1 spaces the points increasingly and disables the limit ``most``. Use it for operations that wait
+    for another process, whose step count is unbounded. A point is retried if the response arrives first.
     """
     ticks = -1
     for _ in count():
         ticks = max(ticks + 1, int(ticks * stride))
         for _ in range(20 if stride > 1 and ticks < least else 1):
-            knife = Knife(ticks)
-            await scenario(knife)
-            assert knife.used
-            if knife.cut:
+            canceller = Canceller(ticks)
+            await scenario(canceller)
+            assert canceller.used
+            if canceller.cut:
                 break
-        if not knife.cut:
+        if not canceller.cut:
             assert ticks >= least, f"{scenario} was not cancelled once"
             return ticks
         if ticks >= most and stride == 1:

@@ -1,4 +1,4 @@
-"""Nodes of actors in one process, joined by byte streams in memory that a test can cut."""
+"""In-process actor nodes on an in-memory network that a test can partition."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import ClassVar
@@ -30,7 +30,7 @@ class Ledger:
         self.running = 0
 
     async def add(self, amount, tag=None):
-        """Add, and give others the chance to come between."""
+        """Add, with a checkpoint at which other tasks can interleave."""
         assert not self.running, "two invocations of one actor at a time"
         self.running += 1
         before = self.total
@@ -42,15 +42,13 @@ class Ledger:
 
     @idempotent
     async def read(self):
-        """Tell the total."""
         return self.total
 
     async def fail(self, reason):
-        """Refuse."""
         raise InvocationFailed(reason)
 
     async def crash(self):
-        """Raise what is nobody's business."""
+        """Raise an internal error."""
         raise RuntimeError("secret")
 
     async def wait(self, gate, padding=""):
@@ -60,13 +58,13 @@ class Ledger:
         return gate
 
     async def opaque(self):
-        """Return what JSON has no form for."""
+        """Return a value that is not JSON-serializable."""
         return object()
 
 
 @asynccontextmanager
 async def cluster(*names, actor=Ledger, hang=HANG, settings=FAST, limits=None, security=None, **options):
-    """Give ``(nodes, wires)`` of a static directory; every node hosts ``actor`` but those whose names begin with a c.
+    """Yield ``(nodes, wires)`` of a static directory; every node hosts ``actor`` but those whose names begin with a c.
 
     ``limits`` are how many actors a node may have.
     """

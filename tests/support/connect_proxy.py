@@ -1,4 +1,4 @@
-"""A small HTTP proxy that opens tunnels, on a real port; it can also refuse, talk nonsense, or say nothing."""
+"""An HTTP CONNECT proxy on a real port, which can also reject, send a malformed response or hang."""
 
 from contextlib import asynccontextmanager
 
@@ -10,11 +10,10 @@ OPENED = b"HTTP/1.1 200 Connection established\r\nVia: test\r\n\r\n"
 
 
 class TunnelProxy:
-    """Keeps the requests as they came; ``answer`` is what is said to the next ones.
+    """Records CONNECT requests and responds with ``answer``.
 
-    A tunnel leads to ``routes[authority]``, or to the only route there is. ``glue`` sends the answer together with the
-    first bytes of the server, ``bytewise`` sends it in pieces of a byte. An answer that opens no tunnel is followed by
-    the end of the connection, None by nothing.
+    A tunnel goes to ``routes[authority]``, or to the only route. ``glue`` sends the response together with the server's
+    first bytes; ``bytewise`` sends it byte by byte. An error response closes the connection; None hangs.
     """
 
     def __init__(self, routes, *, answer=OPENED, glue=False, bytewise=False):
@@ -27,11 +26,10 @@ class TunnelProxy:
 
     @property
     def url(self):
-        """What a client is given."""
         return f"http://127.0.0.1:{self.port}"
 
     def url_with(self, credentials):
-        """Return the same with a user and a password."""
+        """Return the proxy URL with credentials."""
         return f"http://{credentials}@127.0.0.1:{self.port}"
 
     @property
@@ -86,7 +84,7 @@ class TunnelProxy:
 
 @asynccontextmanager
 async def proxy(target=None, **options):
-    """Give a :class:`TunnelProxy` whose tunnels lead to ``target`` (``host:port``)."""
+    """Yield a :class:`TunnelProxy` whose tunnels lead to ``target`` (``host:port``)."""
     routes = {}
     if target is not None:
         host, _, port = target.rpartition(":")

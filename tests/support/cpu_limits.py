@@ -1,4 +1,4 @@
-"""Limits of CPU time, on machines of any speed, which may have other work."""
+"""CPU time and memory limits for tests. Time limits scale with the machine's speed and load."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _NOMINAL = 0.015
 
 
 class Stopwatch:
-    """The CPU seconds of a block, of its own work alone: what earlier tests have left is not collected in it."""
+    """Measures a block's CPU seconds, excluding the collection of earlier tests' garbage."""
 
     seconds = 0.0
 
@@ -42,8 +42,8 @@ def best(work, rounds):
     return least
 
 
-def _yardstick():
-    """Do what our own code does most: small objects, attributes, dictionaries, bytes."""
+def _calibration_work():
+    """Run a calibration workload: small objects, attributes, dictionaries and bytes."""
     began = time.process_time()
     table = {}
     for number in range(60_000):
@@ -53,18 +53,18 @@ def _yardstick():
 
 
 def slowness():
-    """Return how many times as long as on those machines anything takes here and now; 1 at least."""
-    return max(1.0, sorted(_yardstick() for _ in range(5))[2] / _NOMINAL)
+    """Return the current slowdown relative to the reference machines, at least 1."""
+    return max(1.0, sorted(_calibration_work() for _ in range(5))[2] / _NOMINAL)
 
 
 def within(seconds, limit):
-    """Whether CPU time, in any unit, is below ``limit`` on a machine of that speed."""
+    """Return whether a CPU time is below ``limit``, scaled by the machine's slowdown."""
     return seconds < limit or seconds < limit * slowness()
 
 
 @contextmanager
 def traced():
-    """Give a function that returns how many bytes the block has, and the most that it had at any time."""
+    """Yield a function that returns the block's current and peak allocated bytes."""
     import tracemalloc  # which PyPy has in name only
 
     tracemalloc.start()
@@ -76,9 +76,9 @@ def traced():
 
 @contextmanager
 def cheap(what="CPU", *, seconds=1.0, mib=32):
-    """Expect a block to take no more CPU than that, or (``what`` is "memory") to have no more bytes at any time.
+    """Assert a limit on a block's CPU time or, if ``what`` is "memory", on its peak memory.
 
-    One of the two at a time, because to look at the memory takes a multiple of the time.
+    Only one is checked at a time, because tracing memory multiplies the CPU time.
     """
     if what == "CPU":
         with Stopwatch() as watch:

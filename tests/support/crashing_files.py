@@ -14,7 +14,7 @@ from support import stored_data
 
 
 class Crash(BaseException):
-    """The end of the process."""
+    """A simulated process crash."""
 
 
 def _raise():

@@ -1,4 +1,4 @@
-"""Retry delays that end when the test says so."""
+"""Retry backoff delays under the test's control."""
 
 from support.settle import until
 
@@ -6,7 +6,7 @@ __all__ = ["Delays", "retrying"]
 
 
 class Delays:
-    """Takes the place of the clock in the retries of ``channel``; ``asked`` are the seconds that were to be waited."""
+    """Replaces the retry timer of ``channel``. ``asked`` lists the requested delays in seconds."""
 
     def __init__(self, channel):
         self.asked = []
@@ -24,7 +24,7 @@ class Delays:
         return len(self._retries._delays)
 
     async def end(self, number=1):
-        """Wait until ``number`` calls wait, and let them go on."""
+        """Wait until ``number`` calls are in backoff, then release them."""
         await until(lambda: self.waiting == number)
         for call in list(self._retries._delays):
             self._retries._timers.cancel(self._retries._delays[call])

@@ -1,4 +1,4 @@
-"""One of each of the standard messages that errors carry, with every field set."""
+"""A fully populated sample of each standard error detail message."""
 
 import datetime
 

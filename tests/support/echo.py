@@ -1,4 +1,4 @@
-"""A raw-bytes service of all four kinds, and a channel to it: what most end-to-end tests need."""
+"""A raw-bytes echo service with all four RPC types, for end-to-end tests."""
 
 from contextlib import asynccontextmanager
 
@@ -9,7 +9,7 @@ from orbit_net.server import Server, Service
 
 
 class RawCodec:
-    """Messages are bytes."""
+    """A codec that passes bytes through."""
 
     def encode(self, message, message_type):
         return bytes(message)
@@ -19,7 +19,7 @@ class RawCodec:
 
 
 class Echo(Service):
-    """Answers with what it got. Subclass it to answer otherwise."""
+    """Echoes requests. Subclass it for other responses."""
 
     async def unary(self, request):
         return request
@@ -62,7 +62,7 @@ class EchoStub(Stub):
 
 @asynccontextmanager
 async def running(service=None, *, settings=None, channel_settings=None):
-    """Give ``(server, channel, stub)`` connected over loopback TCP."""
+    """Yield ``(server, channel, stub)`` connected over loopback TCP."""
     async with Server([service or Echo()], codec=RawCodec(), settings=settings) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target, codec=RawCodec(), settings=channel_settings) as channel:

@@ -1,4 +1,4 @@
-"""An etcd in this process, on the event loop's clock: for virtual time, where a real one cannot be.
+"""An in-process fake etcd that uses the event loop's clock, for tests in virtual time.
 
 Serve it by a :class:`~orbit_net.testing.MemoryNetwork`, or whatever else brings byte streams::
 
@@ -91,7 +91,7 @@ class _Watches(WatchBase):
             tasks.cancel_scope.cancel()
 
     def _answer(self, request, watches):
-        """Open or close a watch, or tell how far all have come."""
+        """Handle a watch create, cancel or progress request."""
         header = self._store.header
         if request.progress_request is not None:
             return WatchResponse(header=header, watch_id=-1)
@@ -114,7 +114,7 @@ class _Watches(WatchBase):
                 await self._changed.wait()
 
     def _news(self, number, watches):
-        """Yield what a watch has not told, and move it on."""
+        """Yield a watch's unsent events and advance its revision."""
         header, (wanted, start) = self._store.header, watches[number]
         if start < self._store.compacted:
             del watches[number]
@@ -126,7 +126,7 @@ class _Watches(WatchBase):
 
 
 class EtcdDouble(Openable):
-    """One member that is alone. ``store`` is what it holds, which outlives :meth:`kill` as what is on a disk does."""
+    """A single-member etcd. ``store`` is its durable state, which survives :meth:`kill`."""
 
     def __init__(self, store=None):
         self._changed = Signal()
@@ -138,7 +138,6 @@ class EtcdDouble(Openable):
         self._lives = set()
 
     async def open(self):
-        """Begin, and start the process."""
         await self._tasks.open()
         await self.start()
         return self
@@ -148,7 +147,7 @@ class EtcdDouble(Openable):
         await self._tasks.aclose()
 
     async def start(self):
-        """Start the process: every lease has its whole time again."""
+        """Start the process, resetting every lease to its full TTL."""
         self.store.renew(anyio.current_time())
         self._server = await self._tasks.start(self._live)
 
@@ -177,13 +176,13 @@ class EtcdDouble(Openable):
         vars(self.store).update(deepcopy(backup))
 
     def kill(self):
-        """Kill the process: connections break, and no lease runs out while nobody counts. Does not wait."""
+        """Kill the process without waiting. Connections break, and leases stop expiring."""
         self._server = None
         for life in list(self._lives):
             life.cancel()
 
     async def serve_stream(self, stream):
-        """Take a connection; a process that is dead closes it at once."""
+        """Serve a connection, or close it immediately if the process is down."""
         if self._server is None:
             await stream.aclose()
             return

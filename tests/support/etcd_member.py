@@ -1,4 +1,4 @@
-"""A node of actors as a process: ``-m support.etcd_member BACKEND NAME ENDPOINT LEASE``; says when it has joined."""
+"""An actor node process: ``-m support.etcd_member BACKEND NAME ENDPOINT LEASE``. Prints a line after joining."""
 
 import sys
 from dataclasses import replace
@@ -13,7 +13,7 @@ from support.etcd_server import FAST
 
 
 class Where:
-    """Tells which node it lives on."""
+    """An actor that reports its host node."""
 
     def __init__(self, reference):
         self.turns = 0

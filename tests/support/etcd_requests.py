@@ -1,4 +1,4 @@
-"""Random requests to an etcd, and its answers in a form that can be compared."""
+"""Random etcd requests and normalized responses, for differential tests."""
 
 from dataclasses import fields, is_dataclass
 
@@ -40,20 +40,20 @@ TARGETS = {
 }
 
 
-def told(message):
-    """Return an answer without what is a member's own: its numbers, and the term of its elections."""
+def normalized(message):
+    """Return a response as plain data, without member-specific IDs and the Raft term."""
     if isinstance(message, ResponseHeader):
         return message.revision
     if isinstance(message, list):
-        return [told(one) for one in message]
+        return [normalized(one) for one in message]
     if is_dataclass(message):
         values = {field.name: getattr(message, field.name) for field in fields(message)}
-        return {name: told(value) for name, value in values.items() if value not in (None, 0, b"", "", False, [])}
+        return {name: normalized(value) for name, value in values.items() if value not in (None, 0, b"", "", False, [])}
     return message
 
 
 class Requests:
-    """Makes requests from ``random``; ``revision`` is about where the store is."""
+    """Generates requests from ``random``. ``revision`` approximates the store's revision."""
 
     def __init__(self, random):
         self._random = random
@@ -67,7 +67,7 @@ class Requests:
         return max(0, self.revision + self._random.randint(-12, 1))
 
     def put(self):
-        """Write, perhaps with a lease that is not there, or without the value."""
+        """Return a put request, possibly with an unknown lease or without a value."""
         keep_value, keep_lease = self._rarely(True, False), self._rarely(True, False)
         return PutRequest(
             key=self._rarely(b"", self._choose(KEYS), 0.02),
@@ -79,7 +79,7 @@ class Requests:
         )
 
     def range(self):
-        """Read, in all ways that there are."""
+        """Return a range request with random options."""
         return RangeRequest(
             key=self._rarely(b"", self._choose([*KEYS, b"\0"]), 0.02),
             range_end=self._choose(ENDS),
@@ -97,7 +97,7 @@ class Requests:
         )
 
     def delete(self):
-        """Delete, mostly one key."""
+        """Return a delete request, usually for one key."""
         end = self._rarely(self._choose(ENDS), b"", 0.3)
         return DeleteRangeRequest(key=self._choose(KEYS), range_end=end, prev_kv=self._rarely(True, False, 0.5))
 
@@ -123,7 +123,7 @@ class Requests:
         return RequestOp() if kind > 0.99 else RequestOp(request_txn=self.txn(depth + 1))
 
     def txn(self, depth=0):
-        """Compare and act, transactions within transactions included."""
+        """Return a transaction request, possibly nested."""
         count = self._random.randint
         return TxnRequest(
             compare=[self._compare() for _ in range(count(0, 2))],
@@ -154,17 +154,17 @@ class Requests:
 
 
 class Client:
-    """Asks one etcd, by its channel."""
+    """Sends requests to one etcd."""
 
     def __init__(self, channel):
         self._stubs = KvStub(channel), LeaseStub(channel)
         self._watches = WatchStub(channel)
 
     async def ask(self, method, request):
-        """Return the answer, or the refusal."""
+        """Return the response or the error status."""
         [stub] = [stub for stub in self._stubs if hasattr(stub, method)]
         try:
-            answer = told(await getattr(stub, method)(request))
+            answer = normalized(await getattr(stub, method)(request))
         except RpcError as error:
             return error.status, error.message
         if method == "lease_time_to_live" and answer.get("ttl", -1) > 0:
@@ -174,7 +174,7 @@ class Client:
         return answer
 
     async def history(self, revision, until, **options):
-        """Return what a watch of all keys tells from a revision on, up to another one, or why it tells nothing."""
+        """Return the watch events of all keys between two revisions, or why the watch failed."""
         events = []
         async with self._watches.watch() as stream:
             create = WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=revision, **options)
@@ -185,6 +185,6 @@ class Client:
                 news = await stream.recv_message()
                 if news.canceled:
                     return news.compact_revision
-                events += told(news.events)
+                events += normalized(news.events)
                 if events and events[-1]["kv"]["mod_revision"] == until:
                     return events

@@ -49,8 +49,8 @@ def free_ports(count):
             found.close()
 
 
-def forsake(resolver):
-    """Leave a node's lease to itself, as a killed process does: nothing is prolonged, nothing is revoked."""
+def abandon_lease(resolver):
+    """Abandon a node's lease as a crash would, without renewing or revoking it."""
     membership = resolver._membership
     membership.leaving, membership.incarnation = True, None
     membership._renewing.cancel()
@@ -82,18 +82,18 @@ class Etcd:
         ]
 
     def start(self):
-        """Start the process, with the data of its earlier life."""
+        """Start the member with its existing data."""
         self._process = subprocess.Popen(self._command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def kill(self):
-        """Kill the process at once."""
+        """Kill the process with SIGKILL."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
             self._process = None
 
     async def ready(self, **options):
-        """Wait until it answers; one that found its port taken meanwhile is started again."""
+        """Wait until the member responds. Restart it if its port was taken."""
         async with EtcdClient([self.endpoint], settings=FAST, **options) as client:
             while True:
                 try:

@@ -1,8 +1,7 @@
-"""What an etcd holds: keys with revisions, leases, and the history that watches read. Pure: the time is an argument.
+"""The sans-IO state of the fake etcd: keys with revisions, leases and watch history.
 
-It says and refuses what etcd 3.4 does, in its words; ``tests/cluster/directory/test_etcd_double.py`` puts the same
-questions to
-both. What the directory does not use is left out: users, sorting, limits.
+Responses and error messages match etcd 3.4; ``tests/cluster/directory/test_etcd_double.py`` compares the two. Features
+that the directory does not use are omitted: users, sorting and limits.
 """
 
 import operator
@@ -50,7 +49,7 @@ def covers(start, end, key):
 
 
 class Lease:
-    """Seconds that were granted, when they end, and the keys that end with them."""
+    """A lease's TTL, expiry time and attached keys."""
 
     def __init__(self, ttl, ends):
         self.ttl = ttl
@@ -72,17 +71,17 @@ class EtcdStore:
 
     @property
     def header(self):
-        """Who answers, at which revision."""
+        """Return the response header."""
         return self._header(())
 
     def _header(self, events):
-        """The same in the midst of a change that has done ``events`` so far."""
+        """Return the response header within a change that has produced ``events`` so far."""
         return ResponseHeader(cluster_id=1, member_id=1, revision=self.revision + bool(events), raft_term=2)
 
     # --- keys ------------------------------------------------------------------------------------
 
     def range(self, request, events=()):
-        """Read, now or at a revision that is now."""
+        """Read a range at the current revision."""
         if request.revision > self.revision:
             raise GRPCError(Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
         if 0 < request.revision < self.revision:
@@ -99,16 +98,14 @@ class EtcdStore:
         return [self.keys[key] for key in sorted(self.keys) if covers(request.key, request.range_end, key)]
 
     def put(self, request):
-        """Write one key."""
         self._check_put(request)
         return self._commit(lambda events: self._put(request, events))
 
     def delete_range(self, request):
-        """Delete keys; where there are none, nothing has happened."""
         return self._commit(lambda events: self._delete(request, events))
 
     def txn(self, request):
-        """Compare, and do the one or the other, in one revision."""
+        """Execute a transaction in one revision."""
         succeeded = all(map(self._holds, request.compare))
         operations = request.success if succeeded else request.failure
         _check_keys([one.request_put.key for one in operations if one.request_put is not None])
@@ -195,7 +192,7 @@ class EtcdStore:
             self.leases[pair.lease].keys.discard(pair.key)
 
     def compact(self, revision):
-        """Forget what happened before a revision."""
+        """Discard the history before a revision."""
         self.compacted = revision
         self.history = [entry for entry in self.history if entry[0] >= revision]
 
@@ -218,7 +215,7 @@ class EtcdStore:
         return number
 
     def keep_alive(self, number, now):
-        """Prolong a lease to its whole time and return that; 0 for one that is gone."""
+        """Renew a lease and return its TTL, or 0 if it does not exist."""
         lease = self.leases.get(number)
         if lease is None or lease.ends <= now:
             return 0
@@ -246,12 +243,12 @@ class EtcdStore:
         return min((lease.ends for lease in self.leases.values()), default=None)
 
     def expire(self, now):
-        """End the leases that have run out: as soon as they may, which is when it hurts the most."""
+        """Expire leases at the earliest permitted time, which is the worst case for clients."""
         for number in [number for number, lease in self.leases.items() if lease.ends <= now]:
             self.revoke(number)
 
     def renew(self, now):
-        """Give every lease its whole time again, as a new leader does: it cannot know how much was left."""
+        """Reset every lease to its full TTL, as a new etcd leader does."""
         for lease in self.leases.values():
             lease.ends = now + lease.ttl
 

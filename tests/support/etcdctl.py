@@ -1,4 +1,4 @@
-"""The command of etcd, against whatever speaks its interface."""
+"""Run etcdctl against any server that implements the etcd API."""
 
 import os
 import shutil

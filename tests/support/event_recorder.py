@@ -1,4 +1,4 @@
-"""An observer that remembers, and knows what has to follow what."""
+"""An observer that records events and checks their order."""
 
 from collections import defaultdict
 
@@ -7,7 +7,7 @@ from support.settle import assert_no_leaks, until
 
 
 class Witness:
-    """Remembers the events of a ``with`` block; without ``kinds`` all of them."""
+    """Records the events of ``kinds`` (default: all) during a ``with`` block."""
 
     def __init__(self, *kinds):
         self.events = []
@@ -34,7 +34,7 @@ class Witness:
         return [type(event).__name__ for event in self.events if getattr(event, "call", None) == call]
 
     def clients(self):
-        """Return the story of each client's call, in the order in which they began."""
+        """Return the event names of each client call, in start order."""
         return [self.story(event.call) for event in self.of(CallStarted, side="client")]
 
     def open(self):
@@ -42,7 +42,7 @@ class Witness:
         return {event.call for event in self.of(CallStarted)} - {event.call for event in self.of(CallEnded)}
 
     def check(self):
-        """Each call begins first and ends last, once, and so does each attempt within it; the sums are right."""
+        """Check that each call and attempt starts and ends exactly once, in order, with correct totals."""
         by_call = defaultdict(list)
         for event in self.events:
             if getattr(event, "call", None) is not None:
@@ -65,8 +65,8 @@ class Witness:
         assert last.received_bytes == sum(event.received_bytes for event in ended)
 
 
-async def told(witness, *owners):
-    """Wait until every call has ended and ``owners`` hold nothing of any, and check what was told."""
+async def check_events(witness, *owners):
+    """Wait until all calls have ended and ``owners`` have released them, then check the recorded events."""
     await until(lambda: not witness.open())
     witness.check()
     await assert_no_leaks(*owners)

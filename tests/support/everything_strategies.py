@@ -1,4 +1,4 @@
-"""Hypothesis strategies: betterproto2 messages of any class, and bytes that are nearly one."""
+"""Hypothesis strategies for betterproto2 messages of any class, and for corrupted encodings of them."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ _PIECES = [
 
 @st.composite
 def mutations(draw: st.DrawFn, cls: Any) -> bytes:
-    """Draw the bytes of a message of ``cls`` after some accidents."""
+    """Draw a corrupted encoding of a message of ``cls``."""
     data = bytearray(bytes(draw(messages(cls))) + draw(st.binary(max_size=6)))
     for _ in range(draw(st.integers(0, 4))):
         at = draw(st.integers(0, len(data)))

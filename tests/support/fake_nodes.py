@@ -1,4 +1,4 @@
-"""Nodes that tell operators what a test has made up."""
+"""Fake nodes that serve status reports defined by a test."""
 
 from contextlib import asynccontextmanager
 
@@ -21,7 +21,7 @@ from orbit_net.proto.orbit.node import (
 from orbit_net.proto.orbit.node.services import OperatorServiceBase
 from orbit_net.server import Server
 
-__all__ = ["MadeUpNode", "made_up_cluster", "report"]
+__all__ = ["FakeNode", "fake_cluster", "report"]
 
 BOUNDS = [0.001, 0.01, 0.1]
 
@@ -65,7 +65,7 @@ def report(name="node-1", *, calls=0, errors=0, leader="node-1", nodes=("node-1"
     return GetReportResponse(**usual | fields)
 
 
-class MadeUpNode(OperatorServiceBase):
+class FakeNode(OperatorServiceBase):
     """Answers with ``fields`` of :func:`report`, its uptime growing by a second each time, or waits for ``silence``."""
 
     def __init__(self, name, **fields):
@@ -90,9 +90,9 @@ class MadeUpNode(OperatorServiceBase):
 
 
 @asynccontextmanager
-async def made_up_cluster(*names):
+async def fake_cluster(*names):
     """Serve nodes that know each other; give their servers and themselves by name."""
-    nodes = {name: MadeUpNode(name, nodes=names, leader=names[0]) for name in names}
+    nodes = {name: FakeNode(name, nodes=names, leader=names[0]) for name in names}
     async with anyio.create_task_group() as tasks:
         servers = {}
         for name, node in nodes.items():

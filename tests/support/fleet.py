@@ -16,7 +16,7 @@ FAST = ChannelSettings(backoff=BackoffPolicy(initial=0.02, maximum=0.05))
 
 
 class EitherCodec(RawCodec):
-    """Bytes are bytes, and messages are protobuf: for raw services beside generated ones."""
+    """Passes bytes through and encodes messages as protobuf."""
 
     _messages = Codec()
 
@@ -28,7 +28,7 @@ class EitherCodec(RawCodec):
 
 
 class Named(Echo):
-    """Says who it is; fails or waits when told to."""
+    """Responds with its name; fails or blocks on request."""
 
     def __init__(self, name):
         self.name = name
@@ -84,7 +84,6 @@ class Fleet:
         await stopped.wait()
 
     async def close(self):
-        """End all of them."""
         for number, running in enumerate(self._stops):
             if running is not None:
                 await self.stop(number)
@@ -97,7 +96,6 @@ class Fleet:
 
 @asynccontextmanager
 async def servers_only(count, **options):
-    """Give servers."""
     async with anyio.create_task_group() as tasks:
         servers = Fleet(tasks, **options)
         try:

@@ -1,4 +1,4 @@
-"""A server in a process of its own, and what an attack on it costs."""
+"""A server process whose CPU and memory use is measured during a flood."""
 
 import os
 import subprocess
@@ -22,7 +22,7 @@ MOST_MEMORY = 16 * 1_048_576
 
 
 class Victim:
-    """A server process, and the means to look at it from outside."""
+    """A server process with external resource monitoring."""
 
     def __init__(self, backend, *limit):
         command = [sys.executable, str(TESTS / "system/chaos" / "echo_victim.py"), backend, *limit]
@@ -69,7 +69,7 @@ class Victim:
     # --- attacks ---------------------------------------------------------------------------------
 
     async def connect(self, *, host="127.0.0.1"):
-        """Return a raw peer that has said nothing yet."""
+        """Return a raw peer that has sent nothing yet."""
         stream = await anyio.connect_tcp("127.0.0.1", self.port, local_host=host)
         return RawPeer(stream)
 

@@ -1,4 +1,4 @@
-"""What stays behind until a full collection: reference cycles."""
+"""Detection of reference cycles."""
 
 import gc
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""grpcio, the C core's Python face, as the other side: its synchronous API in threads, with raw bytes as messages."""
+"""grpcio as an interoperability peer: its synchronous API in threads, with raw bytes as messages."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -38,7 +38,7 @@ class GrpcioStub:
 
 @asynccontextmanager
 async def grpcio_client(target, *, options=(), credentials=None):
-    """Give a :class:`GrpcioStub` connected to ``target``, over TLS if there are credentials."""
+    """Yield a :class:`GrpcioStub` connected to ``target``, over TLS if there are credentials."""
     options = [*CLIENT, *options]
     if credentials is None:
         channel = grpc.insecure_channel(target, options=options)
@@ -53,7 +53,7 @@ async def grpcio_client(target, *, options=(), credentials=None):
 
 @asynccontextmanager
 async def our_server(service=None, *, address="127.0.0.1:0", settings=None, options=(), credentials=None, **given):
-    """Give ``(server, stub)``: our server, and grpcio's client of it."""
+    """Yield ``(server, stub)``: our server, and grpcio's client of it."""
     async with Server([service or Echo()], codec=RawCodec(), settings=settings, **given) as server:
         [target] = await server.listen(address)
         async with grpcio_client(target, options=options, credentials=credentials) as stub:
@@ -103,7 +103,7 @@ async def grpcio_server(
     credentials=None,
     interceptors=(),
 ):
-    """Give ``(server, target)`` of a grpcio server."""
+    """Yield ``(server, target)`` of a grpcio server."""
     with ThreadPoolExecutor(threads) as pool:
         server = grpc.server(pool, options=[*SERVER, *options], compression=compression, interceptors=interceptors)
         server.add_generic_rpc_handlers([(service or GrpcioEcho()).handler(), *handlers])
@@ -122,7 +122,7 @@ async def grpcio_server(
 
 @asynccontextmanager
 async def our_client(service=None, *, settings=None, codec=None, given=None, **options):
-    """Give ``(server, stub)``: a grpcio server, and our client of it; ``stub.channel`` is the channel."""
+    """Yield ``(server, stub)``: a grpcio server, and our client of it; ``stub.channel`` is the channel."""
     async with grpcio_server(service, **options) as (server, target):
         async with Channel(target, codec=codec or RawCodec(), settings=settings, **(given or {})) as channel:
             yield server, EchoStub(channel)
@@ -140,9 +140,7 @@ class Signal:
         anyio.from_thread.run_sync(self._event.set, token=self._token)
 
     async def wait(self):
-        """Wait until it is set."""
         await self._event.wait()
 
     def is_set(self):
-        """Whether it is set."""
         return self._event.is_set()

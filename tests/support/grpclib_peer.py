@@ -1,4 +1,4 @@
-"""grpclib itself as the other side. It knows asyncio only, so it runs in a thread with a loop of its own."""
+"""grpclib as an interoperability peer. It supports only asyncio, so it runs in a thread with its own loop."""
 
 import asyncio
 import threading

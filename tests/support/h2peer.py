@@ -1,4 +1,4 @@
-"""A gRPC peer on :class:`h2.connection.H2Connection`: the other opinion about what bytes mean."""
+"""A gRPC peer built on :class:`h2.connection.H2Connection`, an independent HTTP/2 implementation."""
 
 from struct import pack, unpack
 
@@ -9,7 +9,7 @@ import h2.settings
 
 
 class H2Call:
-    """One stream as the peer sees it: what arrived, what is to be sent, and what was not acknowledged yet."""
+    """The peer's state of one stream: received, queued and unacknowledged data."""
 
     def __init__(self):
         self.headers = self.trailers = None
@@ -39,7 +39,7 @@ class H2Call:
 
 
 class H2Peer:
-    """One end. Nothing is acknowledged, and so no window opened, unless a test says so."""
+    """An endpoint that opens its flow-control windows only when the test acknowledges data."""
 
     def __init__(self, *, client, window=65_535, streams=100):
         config = h2.config.H2Configuration(client_side=client, header_encoding=None)

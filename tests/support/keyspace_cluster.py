@@ -1,4 +1,4 @@
-"""Nodes of a replicated key space in this process: Raft's messages by hand, calls by byte streams in memory."""
+"""An in-process replicated key space, with direct delivery of Raft messages and in-memory gRPC streams."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -18,7 +18,7 @@ CONFIG = RaftConfig(election_timeout=(4.0, 8.0), heartbeat_interval=0.2, tick=0.
 
 
 class Wires:
-    """Delivers Raft's messages at once, but for those to and from the names in ``cut``."""
+    """Delivers Raft messages immediately, except to and from the names in ``cut``."""
 
     def __init__(self):
         self.receivers = {}
@@ -47,7 +47,7 @@ class _Transport:
             receiver.receive(message)
 
     def update_node_address(self, node_id, address):
-        """Names are addresses enough."""
+        """Do nothing: nodes are addressed by name."""
 
 
 class KeyspaceNode:
@@ -104,7 +104,7 @@ class KeyspaceCluster:
 
 @asynccontextmanager
 async def keyspace_cluster(names="a", **options):
-    """Give a :class:`KeyspaceCluster` of these nodes, the first of which leads."""
+    """Yield a :class:`KeyspaceCluster` of these nodes, the first of which leads."""
     async with anyio.create_task_group() as tasks:
         async with AsyncExitStack() as stack:
             cluster = KeyspaceCluster(stack, tasks)

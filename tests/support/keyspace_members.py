@@ -1,4 +1,4 @@
-"""Our own key space in the place of an etcd: members in this process, with ports, that a test kills and starts."""
+"""In-process key space members on real ports, which substitute for etcd and can be killed and restarted."""
 
 from contextlib import asynccontextmanager
 
@@ -31,7 +31,7 @@ class KeyspaceMember:
         self._ended.set()
 
     def start(self):
-        """Start it, with the log of its earlier life."""
+        """Start the member with its existing data."""
         before, self._ended, self._scope = self._ended, anyio.Event(), anyio.CancelScope()
         self._tasks.start_soon(self._live, before, self._scope, self._ended)
 
@@ -58,12 +58,11 @@ class KeyspaceMember:
             await anyio.sleep_forever()
 
     def kill(self):
-        """End it at once. Does not wait."""
+        """Kill the member without waiting."""
         if self._scope is not None:
             self._scope.cancel()
 
     async def ready(self):
-        """Wait until it answers."""
         async with EtcdClient([self.endpoint], settings=FAST) as client:
             while True:
                 try:

@@ -87,7 +87,7 @@ def _reached(name, graph):
 
 
 def paths(modules):
-    """Check every one of ``modules`` in one test, and say which are not as they should be."""
+    """Check all ``modules`` in one test, and report those that fail."""
 
     def decorate(check):
         @wraps(check)

@@ -1,4 +1,4 @@
-"""Nodes of actors under leases of a double of etcd, on virtual time, and a count of what must not happen."""
+"""Actor nodes with leases from a fake etcd, in virtual time, with counters of invariant violations."""
 
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from unittest.mock import patch
@@ -13,7 +13,7 @@ from orbit_net.messaging import ActorNode, LinkSettings, current_invocation
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork, virtual_time
-from support.breakable_link import Cable
+from support.breakable_link import BreakableLink
 from support.etcd_double import EtcdDouble
 
 LEASE = 10
@@ -21,7 +21,7 @@ LINK = LinkSettings(backoff=BackoffPolicy(initial=0.05, maximum=1.0))
 
 
 class Shelf:
-    """Where the books of a test are kept: it outlives all nodes, and sees who writes."""
+    """External storage for the actors' state, which records their writes."""
 
     def __init__(self):
         self.books = {}
@@ -69,7 +69,7 @@ def book_on(shelf):
             return len(self.pages)
 
         async def study(self, seconds):
-            """Take one's time, and say at the end whether that was still one's own."""
+            """Run a long turn, then report whether the activation is still valid."""
             try:
                 await anyio.sleep(seconds)
             except anyio.get_cancelled_exc_class():
@@ -81,7 +81,7 @@ def book_on(shelf):
 
 
 class Writers:
-    """Tasks that write pages by a node until told to stop; ``kept`` are the pages that they were told are written."""
+    """Tasks that write pages through a node until stopped. ``kept`` has the acknowledged pages."""
 
     def __init__(self, shelf):
         self.shelf = shelf
@@ -127,8 +127,8 @@ class Members:
 
     @asynccontextmanager
     async def member(self, name, actor, *, lease=LEASE, types=None, port=1, link=LINK, **options):
-        """Run a node that hosts the class; one whose name begins with c only asks."""
-        cable = self.cables[name] = Cable(self.wires.connect)
+        """Run a node that hosts the class, or a client-only node if its name starts with c."""
+        cable = self.cables[name] = BreakableLink(self.wires.connect)
         settings = EtcdSettings(lease=lease)
         async with EtcdNodeResolver(["etcd:1"], settings=settings, connector=cable.connect) as directory:
             node = ActorNode(NodeId(name), directory, settings=link, connector=self.wires.connect, **options)
@@ -143,7 +143,7 @@ class Members:
 
 @asynccontextmanager
 async def leased(actor, leases, **options):
-    """Give :class:`Members` on virtual time, with a node for each name in ``leases``, which has its seconds."""
+    """Yield :class:`Members` on virtual time, with a node for each name in ``leases``, which has its seconds."""
     async with virtual_time(), anyio.create_task_group() as tasks, EtcdDouble() as etcd, AsyncExitStack() as stack:
         wires = MemoryNetwork(tasks)
         wires.serve("etcd:1", etcd.serve_stream)

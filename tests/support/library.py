@@ -1,4 +1,4 @@
-"""A server that is not ours: ``library.v1.Library`` by grpcio or grpclib, as a process (``library_server.py``)."""
+"""Launcher of ``library_server.py``, which serves ``library.v1.Library`` with grpcio or grpclib."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def write_protoset(path, peer):
 
 @contextmanager
 def library(protoset, *options):
-    """Give the target of the server; ``options`` are those of the program."""
+    """Yield the target of the server; ``options`` are those of the program."""
     command = [sys.executable, _HERE / "library_server.py", protoset, *options]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         port = process.stdout.readline().strip()

@@ -67,17 +67,14 @@ class Library:
         return book
 
     def list_books(self, request, context):
-        """Answer with as many as were asked for."""
         for number in range(request.number):
             yield self.book(title=f"Volume {number}", author_name=request.author)
 
     def add_books(self, requests, context):
-        """Count them."""
         titles = [request.title for request in requests]
         return self.find("library.v1.AddBooksResponse")(number=len(titles), titles=titles)
 
     def talk(self, requests, context):
-        """Answer each at once; the end is ours if one says so."""
         for request in requests:
             yield self.note(text=request.text.upper())
             if request.text == "bye":

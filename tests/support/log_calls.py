@@ -1,4 +1,4 @@
-"""What the package logs, read from its code: each line with its logger, its levels and its text."""
+"""Static extraction of the package's log calls, with logger, levels and message."""
 
 import ast
 import logging
@@ -20,7 +20,7 @@ _FIELD = re.compile(r"%[+\-0#]*[\d.]*[a-zA-Z]")
 
 @dataclass(frozen=True, order=True)
 class LogCall:
-    """One line of the code that logs. ``gated``: once a minute, while it goes on."""
+    """A log call in the source. ``gated`` means rate-limited to once a minute."""
 
     logger: str
     text: str
@@ -73,7 +73,7 @@ def _of_function(function, loggers, strings):
 
 
 def _levels(expression, values):
-    """Return the levels that an expression may have, and whether a gate says which."""
+    """Return an expression's possible log levels, and whether a rate limiter selects one."""
     known = values.get(ast.unparse(expression), [expression])
     nodes = [node for value in known for node in ast.walk(value)]
     names = {node.attr for node in nodes if isinstance(node, ast.Attribute) and node.attr in _LEVELS}

@@ -1,4 +1,4 @@
-"""The event loops that sockets and lives are tested on: the two of anyio, and the usual replacement of asyncio's."""
+"""The event loops for socket and lifecycle tests: asyncio, trio and uvloop."""
 
 from importlib.util import find_spec
 

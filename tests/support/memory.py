@@ -1,4 +1,4 @@
-"""A channel and a server at the ends of a byte stream in memory: no socket, so every step is a scheduling step."""
+"""A channel and a server connected in memory, so that progress depends only on the scheduler."""
 
 from contextlib import asynccontextmanager
 
@@ -17,7 +17,7 @@ __all__ = ["HANG", "MemoryConnector", "in_memory", "memory_pair"]
 async def in_memory(
     service=None, *, settings=None, channel_settings=None, server_interceptors=(), hang=HANG, **options
 ):
-    """Give ``(server, channel, stub)`` over memory streams; ``channel.subchannel._connector`` is the network."""
+    """Yield ``(server, channel, stub)`` over memory streams; ``channel.subchannel._connector`` is the network."""
     site = ChannelFor(
         [service or Echo()],
         RawCodec(),

@@ -1,4 +1,4 @@
-"""What metrics have counted, in a form that a test can write down."""
+"""Metric values as plain data for assertions."""
 
 from orbit_net._base.observe.histogram import Histogram
 

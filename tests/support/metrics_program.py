@@ -1,6 +1,6 @@
-"""A program with two servers and one page for the metrics of all: ``metrics_program.py BACKEND FOLDER``.
+"""Two server processes with one metrics endpoint: ``metrics_program.py BACKEND FOLDER``.
 
-It prints the target of the server and the address of the page.
+Prints the server's target and the address of the metrics endpoint.
 """
 
 import sys
@@ -16,13 +16,12 @@ from support.worker_program import Slow
 
 @asynccontextmanager
 async def make_server():
-    """Give the server of one process."""
     async with worker_metrics(sys.argv[2]), Server([Slow()], codec=RawCodec()) as server:
         yield server
 
 
 async def main():
-    """Serve, and tell where."""
+    """Serve, and print the address."""
 
     async def serve(*, task_status):
         await serve_workers(make_server, "127.0.0.1:0", workers=2, task_status=task_status)

@@ -1,4 +1,4 @@
-"""A program in which all goes on that metrics tell of: good calls and bad ones, actors, transactions, Raft."""
+"""A workload that exercises all metrics: successful and failing calls, actors, transactions and Raft."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -40,10 +40,9 @@ _HEDGING = {"methodConfig": [{"name": [{}], "hedgingPolicy": {"maxAttempts": 2, 
 
 
 class Unsteady(Echo):
-    """Does what the request says."""
+    """Delays or fails as the request specifies."""
 
     async def unary(self, request):
-        """Answer late, later, or not at all."""
         if request == b"again" and not current_call().previous_attempts:
             raise GRPCError(Status.UNAVAILABLE, "not now")
         if request == b"never":
@@ -93,7 +92,7 @@ async def _connections():
 
 
 async def _strangers():
-    """A server is full, and clients go on coming."""
+    """Overload a server with clients."""
     settings = ServerSettings(connections=ConnectionLimits(total=1))
     load = LoadMetrics()
     async with running(settings=settings) as (server, _, stub):
@@ -106,7 +105,7 @@ async def _strangers():
 
 
 async def _balancing():
-    """Servers say how busy they are, and one of them fails."""
+    """Balance over servers that report load, one of which fails."""
     balancing = OutlierDetection(
         interval=0.2,
         base_ejection=0.3,
@@ -138,7 +137,7 @@ async def _actors():
 
 
 class Alarm(Actor[Purse]):
-    """Saves its state, and is reminded at once."""
+    """Saves its state and sets an immediate reminder."""
 
     async def arm(self) -> None:
         """Set a reminder."""
@@ -163,7 +162,7 @@ async def _state_store():
 
 
 async def _nodes():
-    """A node is late, and goes again."""
+    """Have a node join late and shut down."""
     while True:
         async with cluster("n1", "c1", hang=None) as ([node, caller], wires):
             wires.down.add("n1:1")
@@ -198,7 +197,7 @@ async def _raft():
 
 
 async def go_on():
-    """Do all of it until it is cancelled."""
+    """Run all workloads until cancelled."""
     async with anyio.create_task_group() as tasks:
         for part in (
             _calls,

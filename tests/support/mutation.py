@@ -1,4 +1,4 @@
-"""Planting a bug in a function, to see whether anybody notices."""
+"""Mutation testing: inject a bug into a function to check that the tests detect it."""
 
 import importlib.util
 import inspect
@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Bug:
-    """In ``owner.function``, ``old`` becomes ``new``.
+    """A mutation that replaces ``old`` with ``new`` in ``owner.function``.
 
-    Of the seeds of a simulation from 1 on, ``seed`` is the first that shows it, in ``variant`` if there is one.
+    ``seed`` is the first simulation seed that detects it, with ``variant`` if given.
     """
 
     owner: object
@@ -20,8 +20,8 @@ class Bug:
     variant: object = None
     seed: int = 1
 
-    def plant(self, monkeypatch):
-        """Have the function do it wrong."""
+    def inject(self, monkeypatch):
+        """Patch the function with the mutated version."""
         mutate(monkeypatch, self.owner, self.function, self.old, self.new)
 
 

@@ -1,4 +1,4 @@
-"""Programs that come as packages of npm."""
+"""Lookup of tools installed from npm."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ _open = build_opener(ProxyHandler({})).open
 
 
 class Prometheus:
-    """Asks a server that runs at ``address``. Its methods block."""
+    """A blocking client of the Prometheus server at ``address``."""
 
     def __init__(self, address):
         self.address = address
@@ -51,7 +51,7 @@ class Prometheus:
 
 
 async def eventually(ask, *arguments):
-    """Return the first answer that there is."""
+    """Poll until there is a result, and return it."""
     with anyio.fail_after(HANG):
         while not (answer := await anyio.to_thread.run_sync(ask, *arguments)):
             await anyio.sleep(0.1)

@@ -1,4 +1,4 @@
-"""As much of Prometheus' languages as it takes to see what queries and rules ask for."""
+"""Minimal parsers for PromQL queries and Prometheus rule files."""
 
 import json
 import re

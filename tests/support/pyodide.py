@@ -1,4 +1,4 @@
-"""CPython as it is in a browser: Pyodide, a package of npm, in a process of node."""
+"""Run programs in Pyodide (CPython on WebAssembly) under Node.js."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""pytest in a process of its own, with another runner of async tests than the one that runs our suite."""
+"""Run pytest in a subprocess, with a different async plugin from this suite's."""
 
 import os
 import re

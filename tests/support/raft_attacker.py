@@ -1,4 +1,4 @@
-"""A stranger who reaches the port of one node of a running cluster of Raft, and what he may not change."""
+"""An unauthenticated client of a Raft node, and a check that it cannot change the cluster's state."""
 
 from contextlib import asynccontextmanager
 
@@ -13,7 +13,7 @@ __all__ = ["Scene", "attacked"]
 
 
 class Scene:
-    """A running cluster, the node that is attacked, and the stranger's stub to it."""
+    """A running cluster, the target node, and an unauthenticated stub for it."""
 
     def __init__(self, cluster, stub):
         self.cluster, self.stub = cluster, stub
@@ -21,7 +21,7 @@ class Scene:
         self.before = self.state()
 
     def state(self):
-        """Return what no stranger may change on any node."""
+        """Return the state that an unauthenticated peer must not change."""
         found = []
         for member in self.cluster:
             core = member.consensus._driver.core
@@ -32,18 +32,18 @@ class Scene:
 
     @property
     def refused(self):
-        """How often the victim has refused something."""
+        """The number of messages that the target has rejected."""
         return self.victim.consensus.recognition.refused
 
     async def call(self, method, *arguments, **options):
-        """Return the answer, or the status of the error."""
+        """Return the response or the error status."""
         try:
             return await method(*arguments, timeout=HANG, **options)
         except RpcError as error:
             return error.status
 
     async def exchange(self, *messages, **options):
-        """Say something in a stream; return its answers, or the status of the error."""
+        """Send messages on a stream; return the responses or the error status."""
         try:
             async with self.stub.exchange(timeout=HANG, **options) as stream:
                 for message in messages:
@@ -56,7 +56,7 @@ class Scene:
 
 @asynccontextmanager
 async def attacked(security, **options):
-    """Give a scene, in which nothing may have changed at the end; a write goes through afterwards."""
+    """Yield a scene; afterwards, check that the state is unchanged and that a write succeeds."""
     async with running(security=security, **options) as cluster:
         leader = await cluster.leader()
         await leader.kv.put("money", 100)

@@ -21,7 +21,7 @@ CONFIG = RaftConfig(election_timeout=(4.0, 8.0), heartbeat_interval=0.1, proposa
 
 
 def stand(consensus):
-    """Let a node stand for election now."""
+    """Make a node start an election."""
     name = str(consensus.node_id)
     consensus.receive(TimeoutNow(consensus.get_current_term(), name, name))
 
@@ -80,7 +80,7 @@ class Cluster:
 
 @asynccontextmanager
 async def running(names="abc", **options):
-    """Give a :class:`Cluster` of these nodes."""
+    """Yield a :class:`Cluster` of these nodes."""
     async with anyio.create_task_group() as tasks:
         async with AsyncExitStack() as stack:
             cluster = Cluster(stack, tasks)

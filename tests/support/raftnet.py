@@ -1,4 +1,4 @@
-"""A few cores and the messages between them, delivered when a test says so."""
+"""Raft cores on a fake network whose message delivery the test controls."""
 
 from random import Random
 
@@ -19,7 +19,7 @@ class Node:
         self.restart()
 
     def wipe(self, membership=None):
-        """Begin again with an empty disk; a new node that was told of these members, by default those that it knows."""
+        """Restart with an empty disk and the given initial members (default: the current ones)."""
         self.hard_state = HardState(newcomer=True)
         self.snapshot = Snapshot(membership=self.core.log.membership if membership is None else membership)
         self.entries = []
@@ -27,14 +27,14 @@ class Node:
         self.restart()
 
     def restart(self):
-        """Begin again with what is durable."""
+        """Restart from the durable state."""
         log = RaftLog(self.snapshot, self.entries, log_id=self.log_id)
         self.core = RaftCore(self.name, log, self.hard_state, config=self.config, random=Random(self.seed))
         self.applied, self.reads, self.restored = [], [], None
         self.pending = None
 
     def collect(self, *, persist=True):
-        """Do what the core says, and return the messages that may leave."""
+        """Process the core's output and return the messages that are ready to send."""
         out = []
         while self.core.has_ready:
             ready = self.core.ready()
@@ -95,7 +95,7 @@ class Net:
         self.nodes[name] = Node(name, Membership(), CONFIG, seed=len(self.nodes))
 
     def found(self):
-        """Make all nodes what they are at the first start of a cluster."""
+        """Bootstrap all nodes as a new cluster."""
         for node in self.nodes.values():
             node.wipe()
 
@@ -104,11 +104,11 @@ class Net:
         self.cut |= {(a, b) for a in self.nodes for b in self.nodes if (a in names) != (b in names)}
 
     def heal(self):
-        """Let every message through."""
+        """Remove all partitions."""
         self.cut = set()
 
     def settle(self, limit=10_000):
-        """Deliver messages in order until there are none, and leaders have told what is committed."""
+        """Deliver messages in order until none remain and leaders have announced their commit index."""
         row = self._collect()
         while row or (row := self._collect(told=True)):
             limit -= 1

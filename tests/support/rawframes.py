@@ -1,4 +1,4 @@
-"""HTTP/2 frames built and read by hand, right or wrong as a test wants them: struct and hpack, none of our code."""
+"""Builders and parsers of valid and malformed HTTP/2 frames, independent of orbit_net."""
 
 from struct import pack, unpack
 

@@ -1,4 +1,4 @@
-"""A peer that speaks HTTP/2 frame by frame, right or wrong: hyperframe and hpack, none of our code."""
+"""A frame-level HTTP/2 peer that can violate the protocol, built on hyperframe and hpack."""
 
 from contextlib import asynccontextmanager
 
@@ -196,7 +196,7 @@ class RawPeer:
 
 @asynccontextmanager
 async def scripted(script, *, settings=None, **options):
-    """Give ``(channel, stub)`` to a server that plays ``script(peer)`` on each connection, then closes it."""
+    """Yield ``(channel, stub)`` to a server that plays ``script(peer)`` on each connection, then closes it."""
 
     async def accept(stream):
         async with stream:
@@ -217,7 +217,7 @@ async def scripted(script, *, settings=None, **options):
 
 @asynccontextmanager
 async def raw_client(service=None, *, settings=None, **options):
-    """Give ``(server, peer)``: our server, and a raw client that has sent its preface."""
+    """Yield ``(server, peer)``: our server, and a raw client that has sent its preface."""
     with anyio.fail_after(HANG):
         async with Server([service or Echo()], codec=RawCodec(), settings=settings, **options) as server:
             ours, theirs = memory_pair()

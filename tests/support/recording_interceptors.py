@@ -1,4 +1,4 @@
-"""Interceptors that note what they are told: the same on both sides, for the shape is the same."""
+"""Recording interceptors, usable on both clients and servers."""
 
 
 def tracing(name, seen):

@@ -1,4 +1,4 @@
-"""Whatever lives in the background: how to make one of each kind, without an event loop."""
+"""Factories for each kind of resource that runs background tasks. They need no running event loop."""
 
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
@@ -24,7 +24,7 @@ ME = NodeId("n1")
 
 
 class ResolverWithEtcd(Openable):
-    """A resolver with a lease to give back, and the etcd that it has it from."""
+    """A resolver that holds a lease, with its etcd."""
 
     def __init__(self):
         self._etcd = EtcdDouble()
@@ -51,19 +51,17 @@ class ResolverWithEtcd(Openable):
 
 
 class StartedConsensus(Openable):
-    """The only member of a cluster, which leads it."""
+    """The leader of a single-node cluster."""
 
     def __init__(self):
         self._consensus = RaftConsensus(ME, [ME])
 
     async def open(self):
-        """Take part."""
         await self._consensus.open()
         await self._consensus.start(GrpcRaftTransport(ME, {ME: "127.0.0.1:1"}))
         return self._consensus
 
     async def aclose(self):
-        """Stop."""
         await self._consensus.aclose()
 
 

@@ -1,4 +1,4 @@
-"""What Prometheus would read."""
+"""Scraping and parsing of a Prometheus metrics endpoint."""
 
 import anyio
 from prometheus_client.parser import text_string_to_metric_families
@@ -21,7 +21,7 @@ async def scrape(address):
 
 
 def samples(text):
-    """Return the samples of a page; no metric may stand there twice."""
+    """Parse a metrics page, rejecting duplicate metrics."""
     found, families = {}, []
     for family in text_string_to_metric_families(text):
         families.append(family.name)

@@ -1,6 +1,6 @@
-"""The library's own chance, made repeatable: jitter, elections and picks where a test has passed no ``random``.
+"""Seeding of the library's default random generators: jitter, election timeouts and load-balancer picks.
 
-What has to be unique or secret (ids, nonces) is the system's still, and so is all chance in other processes.
+IDs, nonces and other processes still use system randomness.
 """
 
 import os
@@ -14,7 +14,7 @@ SEED = os.environ.get("TEST_ORBIT_NET_SEED", "0")
 
 
 def seed_randomness(monkeypatch, name):
-    """Let each source of chance that the library makes for itself follow from :data:`SEED` and ``name``."""
+    """Seed the library's default random generators from :data:`SEED` and ``name``."""
     source, seed = Random(f"{SEED} {name}"), Random.seed
 
     def seeded(random, a=None, version=2):

@@ -1,4 +1,4 @@
-"""Waiting for a condition by giving the scheduler turns, and the condition that nothing was leaked."""
+"""Helpers that yield to the event loop until a condition holds, and leak checks."""
 
 import gc
 import itertools
@@ -14,9 +14,9 @@ _COUNTS_REFERENCES = sys.implementation.name == "cpython"
 
 
 async def until(condition, *, seconds=HANG):
-    """Give other tasks turns until ``condition()`` holds.
+    """Yield to the event loop until ``condition()`` holds.
 
-    What does not come by turns alone waits for a timer or another process, which should have the processor.
+    If yielding is not enough, free the CPU: the condition depends on a timer or another process.
     """
     with anyio.fail_after(seconds):
         for _ in range(500):
@@ -32,13 +32,13 @@ async def until(condition, *, seconds=HANG):
 
 
 async def turns(number):
-    """Give other tasks ``number`` turns: enough for whatever would happen to have happened."""
+    """Yield to the event loop ``number`` times, so that pending work can finish."""
     for _ in range(number):
         await checkpoint()
 
 
 def stand_still(seconds):
-    """Let time pass while no task of this process runs, as SIGSTOP and a full swap do."""
+    """Block the event loop, to simulate a process pause."""
     token = anyio.lowlevel.current_token()
     loop = getattr(token, "native_token", token)
     if hasattr(loop, "call_soon_threadsafe"):
@@ -74,7 +74,7 @@ def leaks(owner):
 
 
 async def assert_no_leaks(*owners, seconds=HANG):
-    """Wait until ``owners`` hold nothing any more; say what they hold if that does not come about."""
+    """Wait until ``owners`` have released everything; otherwise fail with a list of the leaks."""
     try:
         await until(lambda: not any(leaks(owner) for owner in owners), seconds=seconds)
     except TimeoutError:

@@ -1,4 +1,4 @@
-"""The spans of a test."""
+"""Recording and lookup of tracing spans."""
 
 from contextlib import contextmanager
 
@@ -14,7 +14,7 @@ __all__ = ["named", "parents", "recorded"]
 
 @contextmanager
 def recorded(**provider):
-    """Give a tracer of a program, and the list of spans that have ended while calls were traced by it."""
+    """Yield a tracer of a program, and the list of spans that have ended while calls were traced by it."""
     exporter = InMemorySpanExporter()
     tracers = TracerProvider(**provider)
     tracers.add_span_processor(SimpleSpanProcessor(exporter))

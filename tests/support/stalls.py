@@ -1,10 +1,9 @@
-"""A plugin of pytest that repeats each async test while its process seems to stand still now and then: ``make stalls``.
+"""A pytest plugin that repeats each async test with simulated process pauses: ``make stalls``.
 
-A process that is stopped at random is seldom stopped in the few milliseconds in which it matters to a test. Here a test
-runs once as it is, and the turns of its loop are noted in which a timer is due within a stall. Then it runs again, and
-in some of those turns all clocks jump; and again with jumps in any turns, for a test may read a clock without a timer.
-What fails so has a verdict that hangs on real time being short, or has found a race. Virtual time does not jump, and
-neither does that of other processes.
+A random pause rarely hits the few milliseconds that matter. So each test first runs normally, to record the loop
+iterations in which a stall would make a timer expire. It then runs with all clocks jumping in some of those iterations,
+and again with jumps in arbitrary ones, because a test may read a clock without a timer. A test that fails depends on
+timing or has found a race. Virtual time and other processes are not affected.
 """
 
 import asyncio
@@ -30,7 +29,7 @@ NEAREST = 12
 
 
 class Clocks:
-    """How far the clocks are ahead, and the turns of the test that runs."""
+    """The clock offset and the loop iterations of the running test."""
 
     def __init__(self):
         self.real = time.monotonic
@@ -38,11 +37,11 @@ class Clocks:
         self.begin(())
 
     def begin(self, stalls):
-        """Count anew, and jump in the turns ``stalls``. The wall clock is again that of other processes."""
+        """Reset the counter and the wall clock, and stall in the iterations ``stalls``."""
         self.stalls, self.turns, self.exposed, self.wall_ahead = stalls, 0, [], 0.0
 
     def turn(self, now, deadlines):
-        """Take notice of a turn of a loop in real time; those of other threads would count by chance."""
+        """Count an iteration of a real-time loop. Other threads are ignored, for determinism."""
         if threading.current_thread() is not threading.main_thread():
             return
         self.turns += 1
@@ -55,7 +54,7 @@ class Clocks:
                 break
 
     def install(self):
-        """Stand between the clocks and all that is imported from now on, and in the turns of both loops."""
+        """Patch the clocks for all later imports, and hook the iterations of both event loops."""
         counter, wall = time.perf_counter, time.time
         time.monotonic = lambda: self.real() + self.ahead
         time.perf_counter = trio_run.perf_counter = lambda: counter() + self.ahead
@@ -82,12 +81,10 @@ clocks.install()  # before orbit_net is imported, as a plugin of pytest too
 
 
 def pytest_addoption(parser):
-    """Add ``--stall-seed``."""
-    parser.addoption("--stall-seed", default="1", help="chooses the turns in which the clocks jump")
+    parser.addoption("--stall-seed", default="1", help="seed that selects the loop iterations to stall")
 
 
 def pytest_report_header(config):
-    """Print the seed."""
     return f"stalls of {STALL} s, seed {config.getoption('stall_seed')}"
 
 

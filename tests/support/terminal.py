@@ -1,4 +1,4 @@
-"""A command in a terminal of its own: what it shows, and keys for it."""
+"""Run a command in a pseudo-terminal, read its screen and send it keys."""
 
 import fcntl
 import os
@@ -43,17 +43,17 @@ class Terminal:
 
     @property
     def screen(self):
-        """What stands on the alternate screen: the last picture, without colours."""
+        """The last frame on the alternate screen, without colours."""
         return _CONTROL.sub("", self.written.rpartition(_HOME)[2]).replace("\r", "")
 
     async def shows(self, *texts):
-        """Wait until all of ``texts`` stand on the screen."""
+        """Wait until all ``texts`` are on the screen."""
         with anyio.fail_after(HANG):
             while not all(text in self.screen for text in texts):
                 assert await self._read(), f"it has ended:\n{self.written}"
 
     async def reads(self, pattern):
-        """Wait until something was written that fits."""
+        """Wait for matching output."""
         with anyio.fail_after(HANG):
             while not re.search(pattern, _CONTROL.sub("", self.written)):
                 assert await self._read(), f"it has ended:\n{self.written}"

@@ -1,17 +1,17 @@
-"""Deadlines that must fire while something is under way, on a machine that may be too busy to begin it in time."""
+"""A retry helper for deadlines that must expire during an operation, which a busy machine may start too late."""
 
 from __future__ import annotations
 
-__all__ = ["HANG", "until_begun"]
+__all__ = ["HANG", "retry_until_started"]
 
 HANG = 60.0
 """Seconds after which something hangs: a limit for that alone, on a machine that has other work, and no verdict."""
 
 
-async def until_begun(call, begun, *, first=0.05):
-    """Await ``call(timeout)``, which asserts that its deadline fires, until what it is to fire in had begun by then.
+async def retry_until_started(call, begun, *, first=0.05):
+    """Repeat ``call(timeout)``, which asserts that its deadline expires, until ``begun`` shows that it started.
 
-    ``begun`` tells so; each further try has twice the time. The test's own timeout bounds the row.
+    The timeout doubles with each attempt. The test's own timeout bounds the retries.
     """
     timeout = first
     await call(timeout)

@@ -1,8 +1,7 @@
-"""A node of a bank as a process: ``-m support.traced_node BACKEND NAME ENDPOINT FOLDER NAME=PORT…``.
+"""A traced bank node process: ``-m support.traced_node BACKEND NAME ENDPOINT FOLDER NAME=PORT…``.
 
-It has an etcd for its directory, Raft to place the coordinators of transactions, and an account of its own type. It
-writes its spans to ``FOLDER/NAME.spans``, each as a line of JSON when it ends, and prints where clients reach it and
-where its metrics are.
+It uses etcd as its directory and Raft to assign transaction coordinators, and hosts one account type. It writes
+finished spans to ``FOLDER/NAME.spans`` as JSON lines, and prints its client and metrics addresses.
 """
 
 import json
@@ -14,7 +13,7 @@ from pathlib import Path
 
 import anyio
 from clusters.json_codec import JsonCodec
-from clusters.transactions.crashing_logs import DyingLog, DyingVoteLog, Fuse
+from clusters.transactions.crashing_logs import CrashingLog, CrashingVoteLog, CrashPoint
 from grpclib.const import Cardinality, Handler
 from grpclib.exceptions import GRPCError
 from opentelemetry.sdk.trace import TracerProvider
@@ -56,7 +55,6 @@ class SpanFile(SpanExporter):
         self._file = path.open("a", buffering=1)
 
     def export(self, spans):
-        """Write each in a line."""
         self._file.writelines(f"{span.to_json(indent=None)}\n" for span in spans)
         return SpanExportResult.SUCCESS
 
@@ -68,17 +66,15 @@ class Coordinators:
         self.of = {}
 
     def apply(self, index, command):
-        """Let the first assignment stand."""
+        """Apply an assignment; the first one wins."""
         match command:
             case CoordinatorAssignment(transaction_id, coordinator):
                 return self.of.setdefault(transaction_id, coordinator)
 
     def snapshot(self):
-        """Return all of them."""
         return json.dumps({name: str(node) for name, node in self.of.items()}).encode()
 
     def restore(self, data):
-        """Take them over."""
         self.of = {name: NodeId.parse(node) for name, node in json.loads(data).items()}
 
 
@@ -101,12 +97,11 @@ class Account:
         self._reference = reference
 
     async def balance(self):
-        """Tell what is committed."""
         return self.bank.state(self._reference)
 
 
 class LateDirectory(EtcdNodeResolver):
-    """May have heard of a node that has an actor no more, and not yet of the one that has it."""
+    """A directory whose cache may hold a stale owner."""
 
     def __init__(self, *arguments, **options):
         super().__init__(*arguments, **options)
@@ -130,12 +125,12 @@ class Teller(Service):
         return (await self._consensus.wait_leader()).key
 
     async def arm(self, moment):
-        """Have this process die at a moment of its next transaction."""
+        """Set a crash point for the next transaction."""
         self._fuse.arm(moment)
         return moment
 
     async def transfer(self, request):
-        """Refuse the first time. Then become the coordinator, look at the source by a detour, and move money."""
+        """Reject the first call. Then coordinate a transfer, after reading the source through a stale route."""
         name, source, target, amount = request
         if name not in self._asked:
             self._asked.add(name)
@@ -160,7 +155,7 @@ class Teller(Service):
 
 async def serve(name, endpoint, folder, ports):
     """Be a node until killed."""
-    node_id, fuse, accounts = NodeId(name), Fuse(), f"Account-{name}"
+    node_id, fuse, accounts = NodeId(name), CrashPoint(), f"Account-{name}"
     addresses = {NodeId(other): f"127.0.0.1:{port}" for other, port in ports.items()}
     storage = DurableStorage(folder / name / "raft")
     consensus = RaftConsensus(node_id, list(addresses), ELECTIONS, state_machine=Coordinators(), storage=storage)
@@ -171,8 +166,8 @@ async def serve(name, endpoint, folder, ports):
         bank = TransactionNode(
             node_id,
             directory,
-            log=DyingLog(f"{folder}/{name}/decisions", fuse),
-            votes=DyingVoteLog(f"{folder}/{name}/votes", fuse),
+            log=CrashingLog(f"{folder}/{name}/decisions", fuse),
+            votes=CrashingVoteLog(f"{folder}/{name}/votes", fuse),
             config=TransactionConfig(timeout=60.0, resend_initial=0.1, resend_max=0.5),
             participant_config=ParticipantConfig(ask_initial=0.2),
             pool=pool,
@@ -199,7 +194,6 @@ async def serve(name, endpoint, folder, ports):
 
 
 def main():
-    """Read what to be, and be it."""
     backend, name, endpoint, folder, *others = sys.argv[1:]
     logging.getLogger("orbit_net").setLevel(logging.ERROR)  # others are killed on purpose
     tracers = TracerProvider()

@@ -1,4 +1,4 @@
-"""Logs of transactions that outlive their nodes, or fail when a test wants it."""
+"""Transaction logs that survive node restarts or fail on demand."""
 
 from orbit_net.errors import StorageError
 from orbit_net.transactions import MemoryLog, MemoryVoteLog

@@ -1,4 +1,4 @@
-"""Nodes of bank accounts in one process, joined by byte streams in memory that a test can cut."""
+"""In-process bank nodes on an in-memory network that a test can partition."""
 
 from contextlib import asynccontextmanager
 
@@ -33,12 +33,12 @@ class BankAccount:
 
 
 def account(node, number=1):
-    """Name an account that lives on a node: its type is that node's."""
+    """Return a reference to an account. Its actor type determines its node."""
     return AddressableReference(f"Account-{node}", StringKey(str(number)))
 
 
 class Legacy(TransactionServiceBase):
-    """Speaks as nodes do that know no field from 100 on: it neither reads nor writes them."""
+    """Ignores fields numbered 100 and above, as older nodes do."""
 
     def __init__(self, service):
         self.service = service
@@ -104,7 +104,7 @@ class Bank:
             ended.set()
 
     async def stop(self, name):
-        """Stop a node; what it had said that was not delivered is lost."""
+        """Stop a node, dropping its undelivered messages."""
         self.wires.down.add(f"{name}:1")
         await self.wires.cut()
         del self.nodes[name]
@@ -129,7 +129,7 @@ def in_memory(name):
 
 @asynccontextmanager
 async def bank(*names, logs=in_memory, legacy=False, secure=None, hang=HANG, **options):
-    """Give a :class:`Bank` whose nodes run; ``secure`` gives each the security of its name."""
+    """Yield a :class:`Bank` whose nodes run; ``secure`` gives each the security of its name."""
     with anyio.fail_after(hang):
         async with anyio.create_task_group() as tasks:
             found = Bank(names, tasks, logs, legacy, secure, options)

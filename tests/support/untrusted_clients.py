@@ -1,4 +1,4 @@
-"""Clients of other hosts, who say to a node of actors whatever they like."""
+"""Untrusted clients that send arbitrary messages to an actor node from fake remote addresses."""
 
 from contextlib import asynccontextmanager
 from itertools import count
@@ -26,7 +26,7 @@ _ports = count(1_000)
 
 
 class _From(ByteStream):
-    """A server's end of a connection whose other end is at a host."""
+    """The server end of a connection, with a fake peer address."""
 
     def __init__(self, stream, host):
         self._stream = stream
@@ -58,7 +58,7 @@ class Bytes(Codec):
 
 @asynccontextmanager
 async def outsider(wires, node, host="10.66.0.1", **options):
-    """Give a client at ``host`` that is connected to a node of :func:`support.cluster.cluster`."""
+    """Yield a client at ``host`` that is connected to a node of :func:`support.cluster.cluster`."""
     target = f"{node.node_id.key}:{next(_ports)}"
     wires.serve(target, lambda stream: node.server.serve_stream(_From(stream, host)))
     async with Channel(target, codec=Bytes(), connector=wires.connector(target), **options) as channel:
@@ -83,7 +83,7 @@ def invocation(
     callers=(),
     **fields,
 ):
-    """Return a question for an actor."""
+    """Return an invocation request."""
     request = InvocationRequestProto(
         reference=AddressableReferenceProto(kind, KeyProto(string_key=key)),
         method=method,
@@ -102,7 +102,7 @@ def compressed(message, data):
 
 
 async def answers_to(stub, *messages):
-    """Ask in a stream of its own, and return what is answered by number."""
+    """Send requests on a new stream, and return the responses by message ID."""
     answers = {}
     async with stub.open_stream(timeout=60) as stream:
         for message in messages:

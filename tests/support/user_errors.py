@@ -1,4 +1,4 @@
-"""Every way in which a user's code can end, and what the log says of it."""
+"""The kinds of exception that user code can raise, and assertions on how they are logged."""
 
 import logging
 import sys
@@ -12,11 +12,11 @@ from orbit_net.errors import InvocationFailed, RpcError
 
 
 class Private(BaseException):
-    """A BaseException of a user's."""
+    """A user-defined BaseException."""
 
 
-class Speechless(Exception):
-    """Cannot be printed, as one whose text is made of an attribute that it has not got."""
+class Unprintable(Exception):
+    """An exception that fails when it is formatted."""
 
     def __str__(self):
         # By us alone: neither trio nor pytest survives an exception that never can.
@@ -27,8 +27,8 @@ class Speechless(Exception):
     __repr__ = __str__
 
 
-class Halfmade(GRPCError):
-    """Has neither status nor text: its class does not call GRPCError's own constructor."""
+class Uninitialized(GRPCError):
+    """A GRPCError without status and message, because it skips the base constructor."""
 
     def __init__(self, what="x"):
         self.what = what
@@ -68,14 +68,14 @@ async def ending(name):
         case "group of exits":
             return BaseExceptionGroup("secret", [GeneratorExit()])
         case "speechless":
-            return Speechless()
+            return Unprintable()
         case "foreign cancellation":
             return await _foreign()
     raise AssertionError(name)
 
 
 async def _foreign():
-    """Return a cancellation that no scope around the task asks for any more."""
+    """Return a cancellation exception that belongs to no enclosing scope."""
     with anyio.CancelScope() as scope:
         scope.cancel()
         try:

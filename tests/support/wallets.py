@@ -42,7 +42,6 @@ class Wallet(Actor[Purse]):
         return self.state.balance
 
     async def balance(self) -> Decimal:
-        """Read the balance."""
         return self.state.balance
 
     @reentrant

@@ -1,4 +1,4 @@
-"""What holds for a :class:`orbit_net._rpc.http2.H2Connection` at any time, whatever it has been through."""
+"""Invariant checks for :class:`orbit_net._rpc.http2.H2Connection`."""
 
 from orbit_net._rpc.http2.events import ConnectionFailed
 from orbit_net._rpc.http2.stream import Phase
@@ -28,7 +28,7 @@ def assert_sound(connection):
 
 
 def assert_one_failure(connection, events):
-    """Assert that ``events`` are all right: a failure is the last of them, and is told to the peer once."""
+    """Assert that a failure is the last of ``events`` and is reported to the peer once."""
     failures = [index for index, event in enumerate(events) if isinstance(event, ConnectionFailed)]
     assert failures in ([], [len(events) - 1])
     assert (connection.failure is not None) == bool(failures)

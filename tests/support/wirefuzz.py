@@ -1,4 +1,4 @@
-"""How many examples the property tests of the wire draw."""
+"""Hypothesis settings for the HTTP/2 property tests."""
 
 from hypothesis import HealthCheck, settings
 

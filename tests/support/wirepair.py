@@ -69,7 +69,7 @@ def plain(events):
 
 
 def started_server(settings=None):
-    """Return a server that has seen the hello of a client, at time 0."""
+    """Return a server that has received the client preface at time 0."""
     connection = H2Connection(client=False, settings=settings)
     connection.tick(0.0)
     connection.receive_data(raw.PREFACE + raw.settings() + raw.settings(ack=True))
@@ -78,7 +78,7 @@ def started_server(settings=None):
 
 
 def started_client(settings=None):
-    """Return a client that has seen the hello of a server, at time 0."""
+    """Return a client that has received the server preface at time 0."""
     connection = H2Connection(client=True, settings=settings)
     connection.tick(0.0)
     connection.receive_data(raw.settings() + raw.settings(ack=True))
@@ -87,14 +87,13 @@ def started_client(settings=None):
 
 
 class End:
-    """One end: the connection, all events so far, and the application's usual moves."""
+    """An endpoint: its connection, its recorded events and common application actions."""
 
     def __init__(self, connection):
         self.wire = connection
         self.events = []
 
     def take(self, events):
-        """Keep events."""
         self.events += events
 
     def of(self, kind, stream_id=None):
@@ -122,9 +121,9 @@ class End:
 
 
 class Pair:
-    """A client and a server that have said hello, unless ``started`` is False.
+    """A client and a server, after the handshake unless ``started`` is False.
 
-    ``chunk`` says into which pieces the pipe cuts what it carries, see :func:`pieces`.
+    ``chunk`` controls how the pipe fragments data: see :func:`pieces`.
     """
 
     def __init__(self, *, client=None, server=None, client_limits=None, server_limits=None, chunk=None, started=True):
@@ -139,7 +138,7 @@ class Pair:
         return self.client, self.server
 
     def step(self):
-        """Carry what each end wants to say now to the other; return how many bytes that were."""
+        """Transfer each end's pending output to the other; return the number of bytes."""
         moved = 0
         for speaker, listener in ((self.client, self.server), (self.server, self.client)):
             data = speaker.wire.data_to_send()
@@ -148,7 +147,7 @@ class Pair:
         return moved
 
     def pump(self, *, consume=False):
-        """Carry bytes until both ends are silent; ``consume`` lets both applications read all the while."""
+        """Transfer bytes until both ends are idle. With ``consume``, both applications keep reading."""
         while True:
             moved = self.step()
             if consume:
@@ -186,7 +185,7 @@ class Pair:
 
 
 def assert_whole(end):
-    """Assert that one end has no stream and no byte of anything left, and the whole connection window."""
+    """Assert that an endpoint has no streams or buffered data, and its full connection window."""
     wire = end.wire if isinstance(end, End) else end
     assert wire.streams == {}
     assert wire.open_streams == 0
@@ -196,7 +195,7 @@ def assert_whole(end):
 
 
 def assert_balanced(pair):
-    """Assert that both ends count the same windows while nothing is on its way (RFC 9113 §6.9)."""
+    """Assert that both ends agree on the windows when no data is in flight (RFC 9113 §6.9)."""
     for speaker, listener in ((pair.client.wire, pair.server.wire), (pair.server.wire, pair.client.wire)):
         assert speaker.outbox.window == listener.window.available
         for stream_id, stream in speaker.streams.items():

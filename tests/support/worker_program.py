@@ -1,8 +1,8 @@
-"""A program that serves with several processes: ``worker_program.py BACKEND ADDRESS``.
+"""A multi-process server: ``worker_program.py BACKEND ADDRESS``.
 
-Each call waits as long as it says, or for a byte from the port that it names (``port 1234``), and gives the process
-that has served it; ``fork`` forks a child and terminates it.
-While there is the file that the variable ``BROKEN`` names, no process comes to serve.
+Each call waits for the requested time, or for a byte from a port (``port 1234``), and returns the worker's process ID;
+``fork`` forks a child and terminates it. Workers fail to start while the file named by the environment variable
+``BROKEN`` exists.
 """
 
 import logging
@@ -22,10 +22,7 @@ WORKERS = 2
 
 
 class Slow(Echo):
-    """Takes its time."""
-
     async def unary(self, request):
-        """Tell who serves."""
         if request == b"fork":
             child = multiprocessing.get_context("fork").Process(target=signal.pause)
             child.start()
@@ -40,14 +37,13 @@ class Slow(Echo):
 
 
 def make_server():
-    """Return the server of one process."""
     if Path(os.environ.get("BROKEN", "nowhere")).exists():
         raise RuntimeError("no database")
     return Server([Slow()], codec=RawCodec())
 
 
 async def main():
-    """Serve, and tell where."""
+    """Serve, and print the address."""
 
     async def serve(*, task_status):
         await serve_workers(make_server, sys.argv[2], workers=WORKERS, grace=30, task_status=task_status)

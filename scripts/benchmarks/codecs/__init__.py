@@ -1,4 +1,4 @@
-"""Encoding and decoding beside other protobuf implementations: each in a process of its own, in turn, round by round.
+"""Codec benchmark against other protobuf implementations, in interleaved rounds with one process each.
 
 rows      the messages, as bytes
 classes   the classes of each implementation, generated into a temporary folder

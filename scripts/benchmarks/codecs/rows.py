@@ -1,4 +1,4 @@
-"""The messages that are measured. They travel to the workers as bytes, which every implementation reads for itself."""
+"""The benchmark messages. Workers receive them serialized and parse them with their own implementation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The run: every implementation takes its turn in every round; medians and ratios as text."""
+"""Interleaved rounds of the codec benchmark, and its table of medians and ratios."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _turn(
 
 
 def document(measured: Measured, rounds: int, seconds: float, date: str) -> dict[str, Any]:
-    """Return everything as values that `json` can write."""
+    """Return the results as JSON-serializable values."""
     cells = {
         title: {name: {verb: round(median(values), 3) for verb, values in cell.items()} for name, cell in row.items()}
         for title, row in measured.items()
@@ -86,7 +86,7 @@ def document(measured: Measured, rounds: int, seconds: float, date: str) -> dict
 
 
 def markdown(report: dict[str, Any]) -> str:
-    """Write the page: microseconds, and how many times orbit_net's cost each other one has."""
+    """Return the page section: microseconds, and each implementation's cost relative to orbit_net."""
     blocks = ["# Encoding and decoding one message, CPU µs"]
     for verb in ("encode", "decode"):
         body = [_line(title, row, verb) for title, row in report["cpu_us"].items()]

@@ -1,4 +1,4 @@
-"""The measured process: ``python -m benchmarks.codecs.worker IMPLEMENTATION FOLDER``; one line of JSON per question.
+"""The measured process: ``python -m benchmarks.codecs.worker IMPLEMENTATION FOLDER``; one JSON line per request.
 
 {"package", "name", "data": hexadecimal, "seconds"} → {"encode", "decode": microseconds of CPU for one message}
 """
@@ -64,7 +64,7 @@ def _spent(verb: Callable[[Any], Any], argument: Any, calls: int) -> float:
 
 
 def main(implementation: str, folder: str) -> None:
-    """Answer until standard input ends."""
+    """Serve requests until standard input closes."""
     family = FAMILIES[implementation]
     sys.path.insert(0, str(Path(folder) / family if family == "google" else folder))
     for line in sys.stdin:

@@ -1,4 +1,4 @@
-"""The runtimes that are compared, as data; each module beside this one makes a runtime offer the echo service.
+"""The registry of compared runtimes. Each submodule implements the echo service for one of them.
 
 A runtime is imported only in the worker process that runs it.
 """
@@ -35,7 +35,6 @@ class Peer:
     """Units of work in one call, such as the targets of a broadcast. CPU time and rate are per unit."""
 
     def load(self) -> Runtime:
-        """Import the runtime."""
         name, _, part = self.module.partition(":")
         module = import_module(f"{__name__}.{name}")
         return cast(Runtime, getattr(module, part) if part else module)

@@ -18,7 +18,7 @@ from ..echo import STREAM, UNARY, Connection, Duplex
 
 
 class _Raw(CodecBase):
-    """Messages are bytes already."""
+    """A codec that passes bytes through."""
 
     __content_subtype__ = "proto"
 

@@ -1,4 +1,4 @@
-"""grpclib with betterproto2: the least that gives invocations by number over one stream, and an echo that answers."""
+"""grpclib with betterproto2: minimal invocations multiplexed by ID over one stream, and an echo server."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from ..echo import STREAM, UNARY, Connection, Duplex
 
 
 class Raw:
-    """Messages are bytes already."""
+    """A codec that passes bytes through."""
 
     def encode(self, message: bytes, message_type: type[bytes]) -> bytes:
         return message
@@ -26,8 +26,6 @@ class Raw:
 
 
 class EchoStub(Stub):
-    """Calls what :class:`Echo` serves."""
-
     async def unary(self, request: bytes) -> bytes:
         return await self._unary_unary(UNARY, request, bytes)
 
@@ -36,8 +34,6 @@ class EchoStub(Stub):
 
 
 class Echo(Service):
-    """Sends back what it gets."""
-
     async def unary(self, request: bytes) -> bytes:
         return request
 

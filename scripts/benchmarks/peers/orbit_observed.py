@@ -1,7 +1,7 @@
-"""orbit_net while nobody observes, with metrics, and with traces.
+"""orbit_net without observers, with metrics, and with tracing.
 
-Each call is made in a trace of its own, as those of a server's handlers are: so its header is another one each time.
-The program's part of that, a context with a span, is in all rows.
+Each call has its own trace, as in a server's handlers, so the trace header differs every time. All rows include the
+application's cost of creating a context with a span.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""A replicated store in processes: ``node`` is one, ``cluster`` starts and kills them, ``store`` is its client."""
+"""A multi-process key-value store replicated by Raft."""

@@ -1,4 +1,4 @@
-"""Proposals a second, their latency, and the CPU time of the three nodes for each."""
+"""Raft benchmark: throughput, latency and CPU time per proposal on three nodes."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def _round(seconds: float, samples: Samples) -> None:
 
 
 async def _warm_up(cluster: Cluster) -> None:
-    """Write until one leader has lasted for a while: an interpreter that compiles as it goes may lose some at first."""
+    """Write until the leader is stable. JIT warm-up can cause elections."""
 
     async def put(key: str, value: str) -> None:
         await cluster.put(key, value)  # whatever becomes of it

@@ -20,7 +20,7 @@ _NODE = Path(__file__).with_name("node.py")
 
 
 class Cluster(NodeProcesses[StoreStub]):
-    """Nodes that agree; ``directory`` None keeps everything in memory."""
+    """A Raft cluster. If ``directory`` is None, storage is in memory."""
 
     def __init__(self, size: int, directory: Path | None, backend: str) -> None:
         super().__init__(size)
@@ -29,7 +29,6 @@ class Cluster(NodeProcesses[StoreStub]):
         self._hint: str | None = None
 
     def command(self, name: str) -> list[str]:
-        """Return what starts a node."""
         directory = "-" if self._directory is None else str(self._directory / name)
         others = [f"{peer}={host}" for peer, host in self.hosts.items()]
         return [sys.executable, str(_NODE), self._backend, name, directory, *others]
@@ -57,7 +56,7 @@ class Cluster(NodeProcesses[StoreStub]):
         return int(status["term"])
 
     async def put(self, key: str, value: Any) -> bool:
-        """Set a value on whichever node leads; return False when it may or may not be done."""
+        """Set a value on the leader; return False if the outcome is unknown."""
         while True:
             name = self._hint or await self.leader()
             try:

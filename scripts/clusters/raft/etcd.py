@@ -1,4 +1,4 @@
-"""Three members of a real etcd, and the one call of it that is measured."""
+"""A three-member etcd cluster with a minimal Put client, as the benchmark's baseline."""
 
 from __future__ import annotations
 
@@ -19,14 +19,12 @@ _PUT, _STATUS = "/etcdserverpb.KV/Put", "/etcdserverpb.Maintenance/Status"
 
 
 class _Bytes:
-    """Messages are bytes already."""
+    """A codec that passes bytes through."""
 
     def encode(self, message: Any, message_type: Any) -> bytes:
-        """Return them."""
         return bytes(message)
 
     def decode(self, data: bytes, message_type: Any) -> bytes:
-        """Return them."""
         return data
 
 
@@ -69,7 +67,6 @@ class Etcd:
                 await anyio.sleep(0.1)
 
     async def put(self, key: str, value: str) -> None:
-        """Set a value."""
         assert self._channel is not None
         request = b"".join(bytes([tag, len(data)]) + data for tag, data in ((10, key.encode()), (18, value.encode())))
         await _call(self._channel, _PUT, request)

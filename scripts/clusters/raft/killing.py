@@ -1,4 +1,4 @@
-"""Kills the leader again and again while clients write, and looks whether anything acknowledged is lost."""
+"""Crash test: kill the leader repeatedly under load, and check that no acknowledged write is lost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One node as a process: ``node.py BACKEND NAME DIRECTORY|- NAME=HOST…``; prints a line when it serves."""
+"""A Raft node process: ``node.py BACKEND NAME DIRECTORY|- NAME=HOST…``. Prints a line when it is ready."""
 
 from __future__ import annotations
 

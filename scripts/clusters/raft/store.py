@@ -1,4 +1,4 @@
-"""The service by which clients reach the store, and a client that finds the leader."""
+"""The gRPC service and stub of the replicated store."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ class StoreService(Service):
         self._store = ReplicatedKeyValue(consensus, store)
 
     async def put(self, request: dict[str, Any]) -> int:
-        """Set a value."""
         return await _translated(self._store.put(request["key"], request["value"]))
 
     async def get(self, request: dict[str, Any]) -> Any:
@@ -32,13 +31,11 @@ class StoreService(Service):
         return await _translated(self._store.get(request["key"]))
 
     async def status(self, request: Any) -> dict[str, Any]:
-        """Return what the node knows."""
         leader, status = self._consensus.get_leader(), self._consensus.status()
         known = {"leader": leader and leader.key, "term": status.term, "applied": status.applied}
         return {**known, "newcomers": sorted(self._consensus.newcomers)}
 
     def __mapping__(self) -> dict[str, Handler]:
-        """Return the handlers."""
         methods = {_PUT: self.put, _GET: self.get, _STATUS: self.status}
         return {
             path: Handler(self._unary_unary(method), Cardinality.UNARY_UNARY, dict, dict)
@@ -61,13 +58,10 @@ class StoreStub(Stub):
     """Calls a :class:`StoreService`."""
 
     async def put(self, key: str, value: Any, *, timeout: float) -> int:
-        """Set a value."""
         return await self._unary_unary(_PUT, {"key": key, "value": value}, dict, timeout=timeout)
 
     async def get(self, key: str, *, timeout: float) -> Any:
-        """Return a value."""
         return await self._unary_unary(_GET, {"key": key}, dict, timeout=timeout)
 
     async def status(self, *, timeout: float) -> dict[str, Any]:
-        """Return what the node knows."""
         return await self._unary_unary(_STATUS, None, dict, timeout=timeout)

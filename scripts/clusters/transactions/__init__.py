@@ -1,1 +1,1 @@
-"""A bank in processes: ``node`` is one, ``cluster`` starts and kills them, ``bank`` is what they offer to clients."""
+"""A multi-process bank built on distributed transactions."""

@@ -1,4 +1,4 @@
-"""Accounts that remember their transfers, the service by which clients move money, and its client."""
+"""Bank accounts with a transfer history, and the bank's gRPC service and stub."""
 
 from __future__ import annotations
 
@@ -20,18 +20,17 @@ _TRANSFER, _INSIST, _STATES, _ARM, _OPEN = (
 
 
 def account(node: str, number: int) -> AddressableReference:
-    """Name an account, which lives on a node by its type."""
+    """Return a reference to an account. Its actor type determines its node."""
     return AddressableReference(f"Account-{node}", StringKey(str(number)))
 
 
 class BankAccount:
-    """A balance that must not fall below nothing, and the transfers that made it: ``remember`` says how many."""
+    """A non-negative balance with a history of up to ``remember`` transfers."""
 
     def __init__(self, remember: int = 1_000_000) -> None:
         self._remember = remember
 
     def initial(self, actor: AddressableReference) -> dict[str, Any]:
-        """Begin with the same money everywhere."""
         return {"balance": INITIAL, "transfers": []}
 
     def apply(self, state: dict[str, Any], operation: TransactionOperation) -> dict[str, Any]:
@@ -56,7 +55,7 @@ async def move(node: TransactionNode, transfer: str, moves: list[tuple[Addressab
 
 
 async def insist(node: TransactionNode, transfer: str, moves: list[tuple[AddressableReference, int]]) -> int:
-    """As :func:`move`, again and again while others are in the way; return the number of attempts, or 0 for a no."""
+    """Retry :func:`move` on conflicts; return the number of attempts, or 0 if it is rejected."""
     attempts = node.coordinator.attempts()
     try:
         async for attempt in attempts:
@@ -74,18 +73,17 @@ async def _add(transaction: OpenTransaction, transfer: str, moves: list[tuple[Ad
 
 
 class BankService(Service):
-    """What a node offers to clients. ``arm`` takes the moment at which the node is to die."""
+    """A node's client-facing service. ``arm`` sets its crash point."""
 
     def __init__(self, name: str, node: TransactionNode, accounts: int, arm: Callable[[str], None]) -> None:
         self._name, self._node, self._accounts, self._arm = name, node, accounts, arm
 
     async def transfer(self, request: dict[str, Any]) -> str:
-        """Move money."""
         moves = [(account(*name), amount) for name, amount in request["moves"]]
         return await move(self._node, request["transfer"], moves)
 
     async def insist(self, request: dict[str, Any]) -> int:
-        """Move money, whoever is in the way."""
+        """Transfer money, retrying on conflicts."""
         moves = [(account(*name), amount) for name, amount in request["moves"]]
         return await insist(self._node, request["transfer"], moves)
 
@@ -96,16 +94,15 @@ class BankService(Service):
         }
 
     async def arm(self, request: str) -> str:
-        """Die at a moment."""
+        """Set the node's crash point."""
         self._arm(request)
         return request
 
     async def open(self, request: Any) -> int:
-        """Return how many transactions are not over here, as coordinator or participant."""
+        """Return the number of unfinished transactions on the node."""
         return self._node.participants.in_doubt + self._node.coordinator.under_way
 
     def __mapping__(self) -> dict[str, Handler]:
-        """Return the handlers."""
         methods = {
             _TRANSFER: self.transfer,
             _INSIST: self.insist,
@@ -123,21 +120,19 @@ class BankStub(Stub):
     """Calls a :class:`BankService`."""
 
     async def transfer(self, transfer: str, moves: list[tuple[tuple[str, int], int]], *, timeout: float) -> str:
-        """Move money."""
         return await self._unary_unary(_TRANSFER, {"transfer": transfer, "moves": moves}, dict, timeout=timeout)  # type: ignore[return-value]
 
     async def insist(self, transfer: str, moves: list[tuple[tuple[str, int], int]], *, timeout: float) -> int:
-        """Move money, whoever is in the way."""
+        """Transfer money, retrying on conflicts."""
         return await self._unary_unary(_INSIST, {"transfer": transfer, "moves": moves}, dict, timeout=timeout)  # type: ignore[return-value]
 
     async def states(self, *, timeout: float) -> dict[str, Any]:
-        """Return the states of the accounts."""
         return await self._unary_unary(_STATES, None, dict, timeout=timeout)
 
     async def arm(self, moment: str, *, timeout: float) -> None:
-        """Have the node die at a moment."""
+        """Set the node's crash point."""
         await self._unary_unary(_ARM, moment, dict, timeout=timeout)
 
     async def open(self, *, timeout: float) -> int:
-        """Return how many transactions are not over there."""
+        """Return the number of unfinished transactions on the node."""
         return await self._unary_unary(_OPEN, None, dict, timeout=timeout)  # type: ignore[return-value]

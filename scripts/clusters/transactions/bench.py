@@ -1,4 +1,4 @@
-"""Transactions a second, their latency, and the CPU time that the nodes take for each."""
+"""Transaction benchmark: throughput, latency and CPU time per transaction."""
 
 from __future__ import annotations
 

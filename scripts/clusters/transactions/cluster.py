@@ -15,7 +15,7 @@ _NODE = Path(__file__).with_name("node.py")
 
 
 class Cluster(NodeProcesses[BankStub]):
-    """Nodes with ``accounts`` each; ``guest`` is one that is none of these processes, and where they find it."""
+    """Nodes with ``accounts`` each. ``guest`` is an external node and its address."""
 
     def __init__(
         self,
@@ -35,7 +35,6 @@ class Cluster(NodeProcesses[BankStub]):
         self._backend = backend
 
     def command(self, name: str) -> list[str]:
-        """Return what starts a node."""
         directory = "-" if self._directory is None else str(self._directory / name)
         command = [sys.executable, str(_NODE), self._backend, name, directory, str(self.accounts), str(self._remember)]
         return command + [f"{peer}={host}" for peer, host in (self.hosts | self.guest).items()]

@@ -1,4 +1,4 @@
-"""Logs that kill their process, by SIGKILL, at the moment that was asked for."""
+"""Transaction logs that kill their process with SIGKILL at a chosen crash point."""
 
 from __future__ import annotations
 
@@ -15,46 +15,44 @@ MOMENTS = ("before the decision", "after the decision", "after the vote", "befor
 and not said, that has heard of the commit and not written it, or whose new state is written and not acknowledged."""
 
 
-class Fuse:
-    """Says when to die."""
+class CrashPoint:
+    """Kills the process at an armed crash point."""
 
     def __init__(self) -> None:
         self.moment = ""
 
     def arm(self, moment: str) -> None:
-        """Die at ``moment``, the next time that it comes."""
+        """Crash the next time that ``moment`` is reached."""
         assert moment in MOMENTS, moment
         self.moment = moment
 
     def burn(self, moment: str, kind: type, records: Sequence[Any]) -> None:
-        """Die if this is the moment."""
+        """Crash if this point is armed."""
         if self.moment == moment and any(isinstance(record, kind) for record in records):
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-class DyingLog(DiskLog):
-    """Decisions."""
+class CrashingLog(DiskLog):
+    """A decision log with crash points."""
 
-    def __init__(self, path: str, fuse: Fuse) -> None:
+    def __init__(self, path: str, fuse: CrashPoint) -> None:
         super().__init__(path)
         self._fuse = fuse
 
     def write(self, records: Sequence[Any]) -> None:
-        """Write, unless the end comes before."""
         self._fuse.burn("before the decision", Decided, records)
         super().write(records)
         self._fuse.burn("after the decision", Decided, records)
 
 
-class DyingVoteLog(DiskVoteLog):
-    """Votes."""
+class CrashingVoteLog(DiskVoteLog):
+    """A vote log with crash points."""
 
-    def __init__(self, path: str, fuse: Fuse) -> None:
+    def __init__(self, path: str, fuse: CrashPoint) -> None:
         super().__init__(path)
         self._fuse = fuse
 
     def write(self, records: Sequence[Any]) -> None:
-        """Write, and perhaps end."""
         self._fuse.burn("before the commit", Applied, records)
         super().write(records)
         self._fuse.burn("after the vote", Voted, records)

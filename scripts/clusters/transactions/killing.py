@@ -1,4 +1,4 @@
-"""Kills nodes at the worst moments while clients move money, and looks whether anything is lost."""
+"""Crash test: kill nodes at critical points of two-phase commit, and check atomicity and durability."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SETTLE = 60.0
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of it. ``wrong`` lists what must not be."""
+    """The result of a run. ``wrong`` lists invariant violations."""
 
     kills: dict[str, int]
     committed: int
@@ -34,8 +34,8 @@ class Outcome:
         kills = ", ".join(f"{number} {moment}" for moment, number in self.kills.items())
         return (
             f"{sum(self.kills.values())} nodes killed ({kills}); {self.committed:,} transfers committed, "
-            f"{self.aborted:,} aborted, {self.unknown} of which the client heard nothing; "
-            f"all over {self.settled:.1f} s after the last; {len(self.wrong)} wrong"
+            f"{self.aborted:,} aborted, {self.unknown} with unknown outcome; "
+            f"settled {self.settled:.1f} s after the last; {len(self.wrong)} violations"
         )
 
 
@@ -95,7 +95,7 @@ async def _kill(cluster: Cluster, name: str, moment: str) -> None:
 
 
 async def settle(cluster: Cluster) -> float:
-    """Wait until nothing is under way or in doubt anywhere; return the seconds that took."""
+    """Wait until no transaction is active or in doubt; return the elapsed seconds."""
     began = time.monotonic()
     with anyio.fail_after(_SETTLE):
         for stub in cluster.stubs.values():
@@ -105,7 +105,7 @@ async def settle(cluster: Cluster) -> float:
 
 
 async def compare(cluster: Cluster, told: dict[str, str]) -> list[str]:
-    """Compare what the clients were told with what the accounts remember."""
+    """Compare the outcomes that clients received with the accounts' histories."""
     states = {}
     for stub in cluster.stubs.values():
         states |= await stub.states(timeout=10.0)
@@ -115,11 +115,11 @@ async def compare(cluster: Cluster, told: dict[str, str]) -> list[str]:
             found[transfer] = found.get(transfer, 0) + 1
     wrong = [f"{transfer} is on {number} accounts, not 2" for transfer, number in found.items() if number != 2]
     wrong += [
-        f"{transfer} was {state}, and is gone" for transfer, state in told.items() if _lost(transfer, state, found)
+        f"{transfer} was {state} but is missing" for transfer, state in told.items() if _lost(transfer, state, found)
     ]
-    wrong += [f"{transfer} was aborted, and is there" for transfer in found if told[transfer] == "ABORTED"]
+    wrong += [f"{transfer} was aborted but applied" for transfer in found if told[transfer] == "ABORTED"]
     total, expected = sum(state["balance"] for state in states.values()), INITIAL * len(states)
-    return wrong if total == expected else [*wrong, f"there is {total} instead of {expected}"]
+    return wrong if total == expected else [*wrong, f"the total balance is {total}, expected {expected}"]
 
 
 def _lost(transfer: str, state: str, found: dict[str, int]) -> bool:

@@ -1,4 +1,4 @@
-"""One node as a process, which prints a line when it serves.
+"""A bank node process. Prints a line when it is ready.
 
 ``node.py BACKEND NAME DIRECTORY|- ACCOUNTS REMEMBER NAME=HOST…``
 """
@@ -15,7 +15,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 from clusters.json_codec import JsonCodec
 from clusters.transactions.bank import BankAccount, BankService
-from clusters.transactions.crashing_logs import DyingLog, DyingVoteLog, Fuse
+from clusters.transactions.crashing_logs import CrashingLog, CrashingVoteLog, CrashPoint
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
@@ -38,14 +38,14 @@ def infos(hosts: dict[str, str]) -> list[NodeInfo]:
 
 async def run(name: str, directory: str, accounts: int, remember: int, hosts: dict[str, str]) -> None:
     """Serve until killed."""
-    fuse = Fuse()
+    fuse = CrashPoint()
     durable = directory != "-"
     pool = ConnectionPool(TRANSPORT, breaker=BREAKER)
     node = TransactionNode(
         NodeId(name),
         StaticNodeResolver(infos(hosts)),
-        log=DyingLog(f"{directory}/decisions", fuse) if durable else None,
-        votes=DyingVoteLog(f"{directory}/votes", fuse) if durable else None,
+        log=CrashingLog(f"{directory}/decisions", fuse) if durable else None,
+        votes=CrashingVoteLog(f"{directory}/votes", fuse) if durable else None,
         config=IMPATIENT,
         participant_config=ParticipantConfig(ask_max=2.0),
         pool=pool,

@@ -29,7 +29,7 @@ from orbit_net.testing import virtual_time
 from support.checkpoints import at_every_checkpoint
 from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec
-from support.event_recorder import Witness, told
+from support.event_recorder import Witness, check_events
 from support.memory import HANG, in_memory
 from support.rawpeer import raw_client, request_headers, scripted
 from support.settle import until
@@ -55,7 +55,7 @@ async def test_each_rpc_kind_emits_its_events_in_order_on_both_sides(make, clien
     async with in_memory() as (owner, channel, stub):
         with Witness() as witness:
             await make(stub)
-            await told(witness, owner, channel)
+            await check_events(witness, owner, channel)
             [ours, theirs] = witness.of(CallStarted)
             assert witness.story(ours.call) == [*ATTEMPT, *client, *END]
             assert witness.story(theirs.call) == ["CallStarted", *server, "CallEnded"]
@@ -74,7 +74,7 @@ async def test_message_events_report_compressed_and_uncompressed_sizes():
     async with in_memory(settings=ServerSettings(compression="gzip")) as (server, channel, stub):
         with Witness() as witness:
             assert await stub.unary(text, compression="gzip") == text
-            await told(witness, server, channel)
+            await check_events(witness, server, channel)
     messages = witness.of(MessageSent) + witness.of(MessageReceived)
     assert [event.size for event in messages] == [1_000] * 4
     assert [event.number for event in messages] == [1] * 4
@@ -193,7 +193,7 @@ async def test_failed_or_cancelled_call_emits_one_end_event_with_its_status(make
     async with virtual_time(), in_memory(Grumpy()) as (server, channel, stub):
         with Witness() as witness:
             await make(stub)
-            await told(witness, server, channel)
+            await check_events(witness, server, channel)
     [end] = witness.of(CallEnded, side="client")
     assert end.status is status
     assert end.registered
@@ -215,7 +215,7 @@ async def test_call_rejected_by_an_interceptor_emits_start_and_end_but_no_attemp
         with Witness() as witness:
             with pytest.raises(RpcError):
                 await stub.unary(b"x")
-            await told(witness, server, channel)
+            await check_events(witness, server, channel)
     assert witness.clients() == [["CallStarted", "CallEnded"]]
     [end] = witness.of(CallEnded)
     assert (end.status, end.message) == (Status.PERMISSION_DENIED, "no")
@@ -234,7 +234,7 @@ async def test_call_without_a_server_or_on_a_closed_channel_is_observed_unavaila
         with pytest.raises(RpcError):
             await call.recv_message()
         call.close()
-        await told(witness)
+        await check_events(witness)
     assert [event.status for event in witness.of(CallEnded, side="client")] == [Status.UNAVAILABLE] * 2
 
 
@@ -251,7 +251,7 @@ async def test_garbage_collected_call_is_observed_as_cancelled():
             [end] = witness.of(CallEnded)
             assert (end.status, "garbage" in end.message) == (Status.CANCELLED, True)
             assert (end.sent_bytes, end.received_bytes) == (1, 1)
-        await told(witness)
+        await check_events(witness)
 
 
 async def test_server_emits_events_for_unknown_methods_but_not_for_non_grpc_requests():
@@ -261,7 +261,7 @@ async def test_server_emits_events_for_unknown_methods_but_not_for_non_grpc_requ
             await peer.send(peer.headers(3, request_headers(content_type="text/html"), end=True))
             await peer.response(1)
             await peer.response(3)
-        await told(witness)
+        await check_events(witness)
     [end] = witness.of(CallEnded)
     assert (end.method, end.status, end.registered) == ("/no.Such/Method", Status.UNIMPLEMENTED, False)
 
@@ -323,7 +323,7 @@ async def test_call_cancelled_at_any_checkpoint_emits_at_most_one_end_event(make
         async with in_memory() as (server, channel, stub):
             with Witness() as witness:
                 await knife(make, stub)
-                await told(witness, server, channel)
+                await check_events(witness, server, channel)
                 assert len(witness.of(CallEnded, side="client")) <= 1
 
     await at_every_checkpoint(scenario, least=3)
@@ -369,7 +369,7 @@ async def test_retries_are_observed_as_attempts_of_one_call():
         with Witness() as witness, observe(add_number, AttemptStarted):
             tasks.start_soon(delays.end)
             assert await stub.unary(b"12345") == b"fine"
-            await told(witness, channel)
+            await check_events(witness, channel)
     begun = witness.of(AttemptStarted)
     assert [(event.previous_attempts, event.transparent) for event in begun] == [(0, False), (0, True), (1, False)]
     assert [fields["traceparent"] for fields in seen] == [f"{begun[0].call}-{number}" for number in (1, 2, 3)]
@@ -387,7 +387,7 @@ async def test_hedges_are_observed_as_attempts_and_the_loser_ends_cancelled():
             with Witness() as witness, observe(add_number, AttemptStarted):
                 tasks.start_soon(delays.end)
                 assert await stub.unary(b"x") == b"fine"
-                await told(witness, channel)
+                await check_events(witness, channel)
     assert [event.previous_attempts for event in witness.of(AttemptStarted)] == [0, 1]
     assert {fields["traceparent"][-1] for fields in seen} == {"1", "2"}
     assert {event.attempt: event.status for event in witness.of(AttemptEnded)} == {1: Status.CANCELLED, 2: Status.OK}
@@ -398,7 +398,7 @@ async def test_deadline_ends_the_observed_attempt_and_call_with_the_same_status(
         with Witness() as witness:
             with pytest.raises(RpcError):
                 await stub.unary(b"x", timeout=5)
-            await told(witness, channel)
+            await check_events(witness, channel)
     assert witness.of(AttemptEnded)[0].status is witness.of(CallEnded)[0].status is Status.DEADLINE_EXCEEDED
 
 

@@ -13,7 +13,7 @@ from orbit_net._base.observe.topics import observed
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.observe import AttemptEnded, AttemptStarted, CallEnded, CallStarted, Event, MessageSent, observe
 from orbit_net.status import Status
-from support.event_recorder import Witness, told
+from support.event_recorder import Witness, check_events
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
 from support.user_errors import CONTAINED, ending, only
@@ -70,7 +70,7 @@ async def test_raising_observer_is_logged_once_and_the_calls_succeed(name, anyio
         with observe(fail), Witness() as witness:
             for _ in range(3):
                 assert await stub.unary(b"x") == b"x"
-            await told(witness, server, channel)
+            await check_events(witness, server, channel)
     [record] = caplog.records
     assert (record.name, record.levelno) == ("orbit_net.observe", logging.ERROR)
     assert record.exc_info[1] is error
@@ -89,7 +89,7 @@ async def test_keyboard_interrupt_in_an_observer_reaches_the_caller(kind):
             with observe(interrupt, kind), pytest.raises(BaseException) as raised:  # noqa: PT011 - or a group of it
                 await stub.unary(b"x")
             assert isinstance(only(raised.value), KeyboardInterrupt)
-            await told(witness, server, channel)
+            await check_events(witness, server, channel)
 
 
 async def test_observer_sees_only_calls_started_while_it_is_registered():
@@ -108,7 +108,7 @@ async def test_observer_sees_only_calls_started_while_it_is_registered():
                         pass
                 await first.end()
                 assert await first.recv_message() is None
-                await told(late)
+                await check_events(late)
                 heard = len(late.events)
             assert [event.side for event in late.of(CallStarted)] == ["client", "server"]
             assert early.events == []

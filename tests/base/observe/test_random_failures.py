@@ -11,7 +11,7 @@ from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.observe import AttemptStarted, CallEnded
 from orbit_net.status import Status
 from support.echo import Echo
-from support.event_recorder import Witness, told
+from support.event_recorder import Witness, check_events
 from support.memory import in_memory
 from support.settle import stand_still
 
@@ -124,7 +124,7 @@ async def test_every_started_call_emits_one_end_event_under_random_failures(seed
                 tasks.start_soon(_disturb, channel, random, 5)
                 for _ in range(CALLS):
                     tasks.start_soon(one, stub, Random(random.random()))
-            await told(witness, server, channel)
+            await check_events(witness, server, channel)
     ends = witness.of(CallEnded, side="client")
     assert len(ends) > CALLS / 2
     assert len({end.status for end in ends}) > 2

@@ -34,9 +34,9 @@ from orbit_net.proto.etcdserverpb import (
 from orbit_net.proto.etcdserverpb.services import AuthStub, KvStub, MaintenanceStub
 from orbit_net.testing import virtual_time
 from support.certificates import Site
-from support.etcd_server import FAST, STEADY, etcd, forsake
+from support.etcd_server import FAST, STEADY, abandon_lease, etcd
 from support.settle import until
-from support.timeouts import HANG, until_begun
+from support.timeouts import HANG, retry_until_started
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("every_etcd")]
 
@@ -144,7 +144,7 @@ async def test_actors_of_a_killed_node_move_when_its_lease_expires():
         async with resolver(servers, info("n2", "Ledger"), settings=FAST) as second:
             reference = actor("x", "Ledger")
             assert await first.resolve_addressable(reference) == NodeId("n2")
-            forsake(second)
+            abandon_lease(second)
         assert await first.resolve_addressable(reference) == NodeId("n2"), "the lease still runs"
         async with resolver(servers, info("n3", "Ledger")):
             await until(lambda: first.cached_owner(reference) is None)
@@ -172,7 +172,7 @@ async def test_restarted_node_replaces_its_old_registration_and_claims():
         early = resolver(servers, info("n1", "Account"))
         async with early:
             await early.resolve_addressable(actor("a"))
-            forsake(early)
+            abandon_lease(early)
         async with resolver(servers, info("n1", "Account", port=9)) as late:
             assert await late.resolve_node(NodeId("n1")) == "127.0.0.1:9"
             answer = await late._client.range(late._keys.actor(actor("a")))
@@ -322,7 +322,7 @@ async def test_resolver_works_over_mtls_and_rejects_an_untrusted_etcd(tmp_path):
                     pass
             told = str(raised.value)
 
-        await until_begun(distrust, lambda: "certificate" in told, first=0.5)
+        await retry_until_started(distrust, lambda: "certificate" in told, first=0.5)
 
 
 async def test_etcd_restore_keeps_clients_working_and_fencing_tokens_growing(tmp_path):

@@ -16,7 +16,7 @@ from orbit_net.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_net.server import Server
 from support.cluster import FAST as LINK
 from support.cluster import Ledger
-from support.etcd_server import FAST, STEADY, etcd, forsake, needs_etcd
+from support.etcd_server import FAST, STEADY, abandon_lease, etcd, needs_etcd
 from support.settle import until
 
 pytestmark = [pytest.mark.anyio, needs_etcd, pytest.mark.slow]
@@ -67,7 +67,7 @@ async def test_idempotent_calls_succeed_while_one_node_drains_and_another_dies()
             mark = done
             await until(lambda: done > mark + 60)
             # n2 dies: it does not revoke its lease, and its server is gone
-            forsake(second.directory)
+            abandon_lease(second.directory)
             second.server.close()
             await until(lambda: NodeId("n2") not in {info.id for info in caller.directory.nodes})
             mark = done

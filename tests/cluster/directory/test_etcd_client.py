@@ -17,7 +17,7 @@ from orbit_net.proto.etcdserverpb.services import AuthBase, KvBase, LeaseBase
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork, virtual_time
-from support.timeouts import HANG, until_begun
+from support.timeouts import HANG, retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -46,7 +46,7 @@ async def test_etcd_timeout_reports_the_earlier_connection_failure():
                     await client.range(b"key")
             told = str(raised.value)
 
-        await until_begun(ask, lambda: connections > 1, first=0.3)
+        await retry_until_started(ask, lambda: connections > 1, first=0.3)
         assert re.search(r"DEADLINE_EXCEEDED.*no gRPC connection to 127\.0\.0\.1", told)
         tasks.cancel_scope.cancel()
 

@@ -25,7 +25,7 @@ from orbit_net.proto.etcdserverpb import (
     RequestOp,
     TxnRequest,
 )
-from support.etcd_requests import Requests, told
+from support.etcd_requests import Requests, normalized
 
 KEY = st.binary(min_size=1, max_size=2)
 
@@ -53,16 +53,16 @@ def test_sorted_keys_behave_like_a_sorted_set_across_blocks(keys, gone, start, e
 def carry_out(keyspace, request):
     """Apply a request as it comes from the log; return the answer, or the refusal."""
     command = decode_command(encode_command(encode_request(request)))
-    assert told(decode_request(command)) == told(request)
+    assert normalized(decode_request(command)) == normalized(request)
     try:
-        return told(keyspace.apply(1, command))
+        return normalized(keyspace.apply(1, command))
     except GRPCError as error:
         return error.status, error.message
 
 
 def everything(keyspace, revision=0):
     """Return all keys, as they were at a revision."""
-    return told(keyspace.range(RangeRequest(key=b"\0", range_end=b"\0", revision=revision)).kvs)
+    return normalized(keyspace.range(RangeRequest(key=b"\0", range_end=b"\0", revision=revision)).kvs)
 
 
 def writes(random, count):
@@ -145,7 +145,7 @@ def assert_alike(one, other):
     """Both have the same past, and the same leases."""
     for revision in range(one.versions.compacted, one.revision + 1):
         assert everything(one, revision) == everything(other, revision)
-        assert told(one.versions.changes[revision]) == told(other.versions.changes[revision])
+        assert normalized(one.versions.changes[revision]) == normalized(other.versions.changes[revision])
     assert one.leases.seconds == other.leases.seconds
     assert one.leases._keys == other.leases._keys
 

@@ -29,7 +29,7 @@ from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from support.cluster import FAST, cluster
 from support.orbit_rs import OrbitRsClient, OrbitRsNode
 from support.orbit_rs.connection import dynamic
-from support.timeouts import HANG, until_begun
+from support.timeouts import HANG, retry_until_started
 from support.untrusted_clients import answers_to, invocation, outsider
 
 PEER = NodeId("orbit-rs")
@@ -104,7 +104,7 @@ async def test_peer_that_omits_a_required_handshake_receives_no_invocation(versi
         async with OrbitRsNode(version) as peer:
             async with node_with(peer, connect_timeout=0.1, greeting_wait=0.01, **settings) as node:
                 # Before it was connected once, it can only say that it was not.
-                await until_begun(partial(ask, node), lambda: "handshake" in said[-1], first=0.3)
+                await retry_until_started(partial(ask, node), lambda: "handshake" in said[-1], first=0.3)
             assert asked(peer)[1] == 0
 
 

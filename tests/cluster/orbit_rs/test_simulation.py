@@ -11,8 +11,8 @@ import pytest
 from orbit_net.model import NodeId
 from support.orbit_rs import MixedCluster, OrbitRsMember
 from support.raftnet import Net
-from support.simulation.broken import Broken
 from support.simulation.raft.variant import MIXED
+from support.simulation.violation import InvariantViolation
 
 pytestmark = pytest.mark.once
 
@@ -34,7 +34,7 @@ def test_three_node_cluster_with_one_orbit_rs_member_loses_no_commit():
 
 @pytest.mark.slow
 def test_simulation_detects_lost_commits_when_an_orbit_rs_node_is_trusted():
-    with pytest.raises(Broken, match="is only durable on"):
+    with pytest.raises(InvariantViolation, match="is only durable on"):
         for seed in range(1, 20):
             committed(seed, "c", trusted="c")
 

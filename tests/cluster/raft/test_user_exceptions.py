@@ -38,12 +38,12 @@ from orbit_net.testing import ChannelFor
 from support.raftmembers import stand
 from support.settle import until
 from support.timeouts import HANG
-from support.user_errors import CONTAINED, PROGRAM, Speechless, ending, logged
+from support.user_errors import CONTAINED, PROGRAM, Unprintable, ending, logged
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 CONFIG = RaftConfig(election_timeout=(4.0, 8.0), heartbeat_interval=0.1, proposal_timeout=40.0, snapshot_threshold=10)
-EXCEPTIONS = {"exception": RuntimeError, "refusal": InvocationFailed, "speechless": Speechless}
+EXCEPTIONS = {"exception": RuntimeError, "refusal": InvocationFailed, "speechless": Unprintable}
 
 
 class Machine:

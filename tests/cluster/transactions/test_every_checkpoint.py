@@ -26,7 +26,7 @@ from orbit_net.transactions import (
     Vote,
     coordinator_of,
 )
-from support.checkpoints import Knife, at_every_checkpoint
+from support.checkpoints import Canceller, at_every_checkpoint
 from support.settle import turns, until
 from support.txnet import CURIOUS, FAST, BankAccount, account, bank, transfer
 
@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once]
 B1 = account("b")
 
 
-class Beforehand(Knife):
+class Beforehand(Canceller):
     """Cancels at the first checkpoint, which is the only one of some operations, whatever order a loop takes."""
 
     async def __call__(self, operation, *arguments, **options):
@@ -210,7 +210,7 @@ async def test_transaction_logs_can_be_reopened_after_a_cancelled_open_or_close(
         async with made(kind, tmp_path):
             await anyio.lowlevel.checkpoint()
 
-    await Knife(ticks)(block)
+    await Canceller(ticks)(block)
     async with made(kind, tmp_path):
         pass
 

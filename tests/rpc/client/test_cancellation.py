@@ -12,7 +12,7 @@ from support.echo import Echo
 from support.memory import in_memory
 from support.rawpeer import OK_HEADERS, message, scripted
 from support.settle import assert_no_leaks, until
-from support.timeouts import until_begun
+from support.timeouts import retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -346,6 +346,6 @@ async def test_cancelling_a_handler_cancels_its_child_tasks():
             with pytest.raises(RpcError):
                 await stub.unary(b"x", timeout=timeout)
 
-        await until_begun(call, lambda: begun)
+        await retry_until_started(call, lambda: begun)
         await until(lambda: len(ended) == len(begun))
         await assert_no_leaks(server, channel)

@@ -14,7 +14,7 @@ from support.connect_proxy import proxy
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import HANG, in_memory
 from support.settle import assert_no_leaks
-from support.timeouts import until_begun
+from support.timeouts import retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -148,7 +148,7 @@ async def test_timeout_error_names_an_unresponsive_proxy():
             told = str(raised.value)
 
         # The attempt's own time may be up first on a machine that stops for so long.
-        await until_begun(call, lambda: "proxy" in told, first=0.4)
+        await retry_until_started(call, lambda: "proxy" in told, first=0.4)
 
 
 def test_channel_rejects_non_http_proxies_and_proxied_unix_sockets(monkeypatch):

@@ -25,7 +25,7 @@ from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import HANG, in_memory, memory_pair
 from support.settle import assert_no_leaks
-from support.user_errors import Halfmade, Speechless
+from support.user_errors import Uninitialized, Unprintable
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
@@ -43,8 +43,8 @@ ENDINGS = {
     "grpc": lambda: GRPCError(Status.NOT_FOUND, "not here"),
     "no status": lambda: GRPCError("5", "not here"),
     "no text": lambda: GRPCError(Status.NOT_FOUND, 7),
-    "halfmade": Halfmade,
-    "speechless": Speechless,
+    "halfmade": Uninitialized,
+    "speechless": Unprintable,
     "base": lambda: Private("x"),
     "group": lambda: BaseExceptionGroup("g", [Private(), ValueError("x")]),
     "generator-exit": GeneratorExit,

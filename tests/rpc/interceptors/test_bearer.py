@@ -18,7 +18,7 @@ from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
 from support.rawpeer import raw_client, request_headers, scripted
 from support.settle import assert_no_leaks, connections_of
-from support.user_errors import Halfmade
+from support.user_errors import Uninitialized
 
 pytestmark = pytest.mark.anyio
 
@@ -93,7 +93,7 @@ async def test_token_provider_runs_per_call_unless_the_call_has_its_own_token():
         (GRPCError(Status.OK, TOKEN), Status.INTERNAL),
         (GRPCError(14, TOKEN), Status.UNAVAILABLE),
         (GRPCError("14", TOKEN), Status.UNKNOWN),
-        (Halfmade(TOKEN), Status.UNKNOWN),
+        (Uninitialized(TOKEN), Status.UNKNOWN),
         (None, Status.UNAUTHENTICATED),
     ],
 )

@@ -6,7 +6,7 @@ import pytest
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.server import Server
-from support.checkpoints import Knife, at_every_checkpoint
+from support.checkpoints import Canceller, at_every_checkpoint
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import MemoryConnector, in_memory
 from support.settle import assert_no_leaks, turns, until
@@ -25,7 +25,7 @@ async def check(target):
 async def for_a_while(scenario):
     """Cut what does not end by itself at each of its first steps."""
     for ticks in range(NEVER_ENDS):
-        knife = Knife(ticks)
+        knife = Canceller(ticks)
         await scenario(knife)
         assert knife.cut
 
@@ -232,7 +232,7 @@ async def test_cancelled_handler_receive_loses_no_streamed_message():
             assert (len(replies) == 2) == knife.cut
 
     for ticks in range(12):
-        knife = Knife(ticks)
+        knife = Canceller(ticks)
         async with in_memory(Disturbed(knife)) as (server, channel, stub):
             await scenario(knife, stub)
             assert knife.cut

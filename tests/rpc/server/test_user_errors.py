@@ -27,8 +27,8 @@ from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import HANG, MemoryConnector
 from support.settle import assert_no_leaks, turns, until
-from support.timeouts import until_begun
-from support.user_errors import Halfmade, Speechless
+from support.timeouts import retry_until_started
+from support.user_errors import Uninitialized, Unprintable
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
@@ -70,8 +70,8 @@ ENDINGS = {
     "generator-exit": raising(GeneratorExit),
     "generator-exits": grouped_yield,
     "stop": raising(lambda: StopAsyncIteration("secret")),
-    "speechless": raising(Speechless),
-    "halfmade": raising(Halfmade),
+    "speechless": raising(Unprintable),
+    "halfmade": raising(Uninitialized),
     "foreign": foreign,
 }
 TOLD = {"grpc": (Status.NOT_FOUND, "not here"), "grpc-group": (Status.NOT_FOUND, "not here")}
@@ -468,7 +468,7 @@ async def test_abandoned_generator_handler_with_a_task_group_closes_silently(ear
                             await anyio.lowlevel.checkpoint()
                 else:
                     before = len(begun)
-                    await until_begun(late, lambda: len(begun) > before)  # noqa: B023 - awaited here
+                    await retry_until_started(late, lambda: len(begun) > before)  # noqa: B023 - awaited here
             await until(lambda: begun and len(closed) == len(begun))
             service.gate.set()
         assert held == [b"0 hold"]

@@ -1,6 +1,6 @@
-"""A double of an Orbit-RS node, of either version that is in the field, as others see it on the wire.
+"""A wire-level test double of an Orbit-RS node, in both deployed versions.
 
-The old version is of October 2025, the new one of the end of November 2025. What is odd here is odd there.
+The old version dates from October 2025, the new one from late November 2025. Their quirks are reproduced on purpose.
 """
 
 from support.orbit_rs.connection import OrbitRsClient, OrbitRsConnection, OrbitRsRefusal

@@ -1,4 +1,4 @@
-"""Actors of an Orbit-RS node: what its server answers, and how its client asks."""
+"""The actor server and client of the Orbit-RS double."""
 
 from __future__ import annotations
 
@@ -39,11 +39,10 @@ class OrbitRsConnection(ConnectionServiceBase):
         self.received = []
 
     async def get_connection_info(self, request):
-        """Make up an id."""
         return ConnectionInfoResponseProto(node_id=NodeIdProto(key=uuid4().hex, namespace="default"))
 
     async def open_stream(self, stream):
-        """Answer in the order of the questions; the headers leave before any was read."""
+        """Send headers first, then respond in request order."""
         await stream.send_initial_metadata()
         async for message in stream:
             self.received.append(message)
@@ -88,7 +87,7 @@ class OrbitRsConnection(ConnectionServiceBase):
 
 
 class OrbitRsRefusal(Exception):
-    """What an ``invocation_response_error`` says."""
+    """An ``invocation_response_error`` as an exception."""
 
 
 def dynamic(values):
@@ -97,9 +96,9 @@ def dynamic(values):
 
 
 class OrbitRsClient:
-    """Opens a stream, waits for its headers, and only then asks. Needs ``async with``; one question at a time.
+    """An async context manager that opens a stream, awaits its headers, and sends one request at a time.
 
-    ``ignored`` has the messages that it made nothing of, among them every ``ErrorProto``.
+    ``ignored`` has the unhandled messages, including every ``ErrorProto``.
     """
 
     def __init__(self, channel, *, patience=30.0):
@@ -128,7 +127,7 @@ class OrbitRsClient:
         return await self._call.__aexit__(*error)
 
     async def invoke(self, actor_type, key, method, *values):
-        """Return the value; raises :class:`OrbitRsRefusal`, and TimeoutError after its patience."""
+        """Return the result. Raises :class:`OrbitRsRefusal` or TimeoutError."""
         number = next(self._ids)
         await self._stream.send_message(_question(number, actor_type, key, method, dynamic(values)))
         with anyio.fail_after(self.patience):
@@ -144,7 +143,7 @@ class OrbitRsClient:
 
 
 def _question(number, actor_type, key, method, arguments):
-    """It leaves out who asks, and addresses whoever serves."""
+    """Build a request with no source, addressed to any serving node."""
     invocation = InvocationRequestProto(
         reference=AddressableReferenceProto(addressable_type=actor_type, key=KeyProto(string_key=key)),
         method=method,

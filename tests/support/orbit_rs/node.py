@@ -1,4 +1,4 @@
-"""A whole node of Orbit-RS, on a port of its own."""
+"""A complete Orbit-RS double on its own port."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The Raft of an Orbit-RS node, pure: messages and the time in, messages out.
+"""A sans-IO model of Orbit-RS's Raft implementation.
 
-What it does not do as the paper says:
+Deviations from the Raft paper:
 
 - it keeps no log: any append of its term or a later one is acknowledged, whatever comes before the entries;
 - a heartbeat clears its vote, so it votes again in the same term (against §5.2, one vote a term);
@@ -18,9 +18,9 @@ __all__ = ["OrbitRsRaft"]
 
 
 class OrbitRsRaft:
-    """One node; ``peers`` are the others, for good. Times are in the unit of ``now``, which never goes back.
+    """A node with fixed ``peers``. Times are in the unit of the monotonic ``now``.
 
-    ``election`` is the range of its patience with a silent leader. A restart is a new object.
+    ``election`` is the election timeout range. To restart, create a new object.
     """
 
     def __init__(self, name, peers, *, random, now=0.0, election=(0.15, 0.3), heartbeat=0.05):
@@ -45,7 +45,7 @@ class OrbitRsRaft:
         return self._stand(now)
 
     def step(self, message, now):
-        """Take in a message and return what it sends for it; what it has no rpc for is lost on it."""
+        """Handle a message and return the messages to send. Unsupported RPCs are dropped."""
         match message:
             case VoteRequest():
                 return [self._vote(message)]
@@ -85,7 +85,7 @@ class OrbitRsRaft:
         return self._beat(now)
 
     def _update_term(self, term, now):
-        """An answer of a later term ends whatever it is."""
+        """Step down on a response with a higher term."""
         if term > self.term:
             self.term, self.voted_for, self.role = term, None, Role.FOLLOWER
             self._wait(now)

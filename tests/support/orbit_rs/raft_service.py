@@ -1,4 +1,4 @@
-"""The Raft of an Orbit-RS node on the wire: its service, and the calls that it makes by itself."""
+"""The Raft gRPC service of the Orbit-RS double, and its outgoing calls."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ __all__ = ["OrbitRsConsensus"]
 
 
 class OrbitRsConsensus(RaftConsensusBase):
-    """Answers by a :class:`OrbitRsRaft`; fields from 100 on are neither read nor written, rpcs beyond two refused.
+    """Serves an :class:`OrbitRsRaft`. Ignores fields numbered 100 and above, and implements only two RPCs.
 
-    ``commands`` has those of all entries that came, though none is kept. :meth:`run` lets it stand for election too:
-    ``addresses`` are those of its peers, by the names that it was made with.
+    ``commands`` records the commands of all received entries. With :meth:`run` it also starts elections; ``addresses``
+    maps peer names to addresses.
     """
 
     def __init__(self, raft, addresses=None):
@@ -39,7 +39,6 @@ class OrbitRsConsensus(RaftConsensusBase):
         return VoteResponseProto(term=answer.term, vote_granted=answer.granted, voter_id=self.raft.name)
 
     async def append_entries(self, request):
-        """Answer a leader."""
         self.commands += [entry.command for entry in request.entries]
         message = AppendEntriesRequest(
             request.term,
@@ -56,7 +55,7 @@ class OrbitRsConsensus(RaftConsensusBase):
         )
 
     async def run(self):
-        """Do what time brings, until cancelled."""
+        """Run the timers until cancelled."""
         async with anyio.create_task_group() as tasks:
             while True:
                 for message in self.raft.tick(anyio.current_time()):

@@ -1,4 +1,4 @@
-"""Nodes of Orbit-RS in the simulation of Raft."""
+"""Orbit-RS nodes for the Raft simulation."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from orbit_net.raft import (
 from support.orbit_rs.raft import OrbitRsRaft
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.member import Member
-from support.simulation.raft.peer_stream import Conversation
+from support.simulation.raft.peer_stream import PeerStream
 
 __all__ = ["MixedCluster", "OrbitRsMember", "SimulatedOrbitRs"]
 
 
 class _Core:
-    """An :class:`OrbitRsRaft` with the face of a RaftCore. Nobody takes it for a leader to propose to."""
+    """Adapts :class:`OrbitRsRaft` to the RaftCore interface. Clients never propose to it."""
 
     role = Role.FOLLOWER
 
@@ -89,7 +89,7 @@ class OrbitRsMember:
         self.core = _Core(OrbitRsRaft(name, peers, random=Random(seed), election=election, heartbeat=heartbeat))
 
     def collect(self, *, persist=True):
-        """Return the messages that may leave; there is nothing to persist."""
+        """Return the outgoing messages; there is nothing to persist."""
         return list(self.core.ready().messages)
 
 
@@ -109,7 +109,7 @@ class SimulatedOrbitRs(Member):
         def post():
             for message in core.ready().messages:
                 answer = isinstance(message, VoteResponse | AppendEntriesResponse)
-                network.send(self.host, NodeId.parse(message.target).key, (None if answer else Conversation(), message))
+                network.send(self.host, NodeId.parse(message.target).key, (None if answer else PeerStream(), message))
 
         def receive(packet):
             core.step(packet[1])
@@ -123,9 +123,9 @@ class SimulatedOrbitRs(Member):
 
 
 class MixedCluster(Cluster):
-    """A cluster in which the nodes ``doubles`` are of Orbit-RS, and the members stay as they are.
+    """A cluster with fixed membership in which the nodes ``doubles`` are Orbit-RS.
 
-    What the doubles say is not checked: they may vote twice in a term. It is what our nodes make of it.
+    Only our nodes are checked: the doubles may vote twice in a term.
     """
 
     def __init__(self, seed, doubles, variant):
@@ -133,10 +133,9 @@ class MixedCluster(Cluster):
         super().__init__(seed, variant)
 
     def member(self, host, founders):
-        """Return one of theirs or one of ours."""
         return (SimulatedOrbitRs if host.name in self._doubles else Member)(self, host, founders)
 
     def run(self, turns):
-        """Let things happen; that they calm down is not promised."""
+        """Run with faults, without checking convergence."""
         self.world.run(turns=turns)
         self.clients.check([])

@@ -1,4 +1,4 @@
-"""The coordinator of an Orbit-RS node, with the service that an application has to put before it."""
+"""The transaction coordinator of the Orbit-RS double, with the service that an application must provide."""
 
 from __future__ import annotations
 
@@ -28,11 +28,10 @@ __all__ = ["OrbitRsCoordinator"]
 
 
 class OrbitRsCoordinator(TransactionServiceBase):
-    """Asks participants at ``addresses``, which has an address for each actor type, and decides by their votes.
+    """A two-phase commit coordinator. ``addresses`` maps actor types to participants.
 
-    It writes its id in brackets, sends each actor its own operations, aborts at once when a vote is not YES, and takes
-    a question about a transaction without ever answering it. It keeps nothing: a new one knows no transaction.
-    ``received`` has the messages that came, ``refused`` the errors in responses to its own.
+    It writes its ID in brackets, sends each actor its own operations, aborts on the first vote that is not YES, ignores
+    status queries and persists nothing. ``received`` has the incoming messages, ``refused`` the errors in responses.
     """
 
     def __init__(self, name, addresses):
@@ -50,7 +49,6 @@ class OrbitRsCoordinator(TransactionServiceBase):
         return TransactionMessageResponse(success=True)
 
     async def broadcast_transaction_message(self, request):
-        """Take a message for several."""
         self._take(request.message)
         return BroadcastMessageResponse(successful_sends=len(request.targets))
 
@@ -83,16 +81,14 @@ class OrbitRsCoordinator(TransactionServiceBase):
             await self._send(actor, TransactionMessageProto(prepare=message))
 
     async def commit(self, identity, actor):
-        """Tell an actor that it is so."""
         await self._send(actor, TransactionMessageProto(commit=CommitMessage(transaction_id=identity)))
 
     async def abort(self, identity, actor):
-        """Tell an actor that it is not."""
         message = AbortMessage(transaction_id=identity, reason="a participant did not vote yes")
         await self._send(actor, TransactionMessageProto(abort=message))
 
     async def query(self, identity, actor):
-        """Ask an actor how it stands; the answer comes to ``received``, if it comes."""
+        """Send a status query. Any response is added to ``received``."""
         await self._send(actor, TransactionMessageProto(query_status=QueryStatusMessage(transaction_id=identity)))
 
     def votes(self, identity):

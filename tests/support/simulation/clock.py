@@ -1,4 +1,4 @@
-"""The clocks of one machine, which are not those of the world."""
+"""A simulated host's monotonic and wall clocks, with offset and drift."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ __all__ = ["Clock"]
 
 
 class Clock:
-    """A monotonic clock that began at ``offset`` and runs ``rate`` times as fast as the world's, and a wall clock.
+    """A monotonic clock that starts at ``offset`` and runs at ``rate`` times simulation time.
 
-    The wall clock follows the monotonic one, and can be set: :meth:`set_wall`.
+    The wall clock follows it, and :meth:`step_wall` makes it jump.
     """
 
     def __init__(self, offset=0.0, rate=1.0, wall=1_700_000_000.0):
@@ -18,11 +18,11 @@ class Clock:
         self._ahead = wall - offset
 
     def read(self, now):
-        """Return the monotonic time when it is ``now`` in the world."""
+        """Convert simulation time to this host's monotonic time."""
         return self._local + (now - self._world) * self.rate
 
     def reaches(self, time):
-        """Return when, in the world, the monotonic clock shows ``time``."""
+        """Convert this host's monotonic time to simulation time."""
         return self._world + (time - self._local) / self.rate
 
     def drift(self, now, rate):

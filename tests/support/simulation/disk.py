@@ -1,4 +1,4 @@
-"""A disk that keeps what was synced, and of the rest what chance leaves when the power goes."""
+"""A simulated disk. A power failure preserves synced data and a random part of the rest."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["Pace", "VirtualDisk"]
 
 @dataclass(frozen=True)
 class Pace:
-    """How long it takes: a sync ``sync`` to ``sync + spread`` seconds, and each byte that is written or read."""
+    """Disk latency: ``sync`` to ``sync + spread`` seconds per sync, plus a cost per byte."""
 
     sync: float = 0.001
     spread: float = 0.002
@@ -22,11 +22,11 @@ class Pace:
 
 
 class VirtualDisk:
-    """The :class:`~orbit_net._cluster.wal.files.Files` of a host.
+    """The :class:`~orbit_net._cluster.wal.files.Files` implementation of a simulated host.
 
-    An operation counts from the moment when it ends: a crash in the middle of several finds the first ones done. In a
-    worker thread that time is the worker's, and a second thread has to wait for the first; the event loop pays for what
-    is called without one. ``errors`` is the chance that a write or a sync fails.
+    An operation takes effect when it completes, so a crash preserves a prefix of a sequence. Latency is charged to the
+    calling worker thread, or else blocks the event loop. Threads are serialized. ``errors`` is the probability that a
+    write or a sync fails.
     """
 
     def __init__(self, host):
@@ -46,7 +46,7 @@ class VirtualDisk:
 
     @contextmanager
     def worker(self):
-        """Inside, a thread works. ``done`` of what is given is when it has ended, which may lie in the future."""
+        """Run the block as a worker thread. The yielded object's ``done`` is its completion time."""
         # What a thread does is done in one step here, so two cannot take turns.
         work = self._worker = _Work(max(self._host.now, self._busy))
         try:
@@ -56,15 +56,15 @@ class VirtualDisk:
 
     @property
     def done(self):
-        """When everything that was done so far is done."""
+        """The completion time of all operations issued so far."""
         return self._host.now if self._worker is None else self._worker.done
 
     def wait(self, time):
-        """Let time pass until ``time``, as a thread does that waits for another one."""
+        """Block the simulated thread until ``time``."""
         self._spend(max(0.0, time - self.done))
 
     def _spend(self, seconds):
-        """Let time pass; return when it is then."""
+        """Charge latency and return the completion time."""
         if self._worker is None:
             self._host.spend(seconds)
         else:
@@ -86,14 +86,13 @@ class VirtualDisk:
     # --- what Files has --------------------------------------------------------------------------
 
     def make_directory(self, path):
-        """Make one directory."""
         folder, name = self._place(path)
         if name in folder.names:
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
         folder.change(self._transfer(0), name, Folder())
 
     def check_privacy(self, directory):
-        """Nobody else is on this host."""
+        """Do nothing: a simulated host has no other users."""
 
     def names(self, directory):
         """Return the names, in any order."""
@@ -113,14 +112,12 @@ class VirtualDisk:
         return _Handle(self, file, self._host.lives)
 
     def rename(self, old, new):
-        """Rename, within one directory."""
         folder, name = self._place(old)
         if folder is not self._find(new.parent):
             raise OSError(errno.EXDEV, "the simulation renames within one directory")
         folder.change(self._transfer(0), name, None, new.name, self._find(old))
 
     def remove(self, path):
-        """Remove a file."""
         self._find(path)
         folder, name = self._place(path)
         folder.change(self._transfer(0), name, None)
@@ -130,7 +127,6 @@ class VirtualDisk:
         self._find(path).sync(self._host.world.now, self._sync())
 
     def lock(self, path):
-        """Lock a file."""
         folder, name = self._place(path)
         if name not in folder.names:
             folder.change(self._transfer(0), name, File())
@@ -155,17 +151,16 @@ class VirtualDisk:
     # --- what befalls it -------------------------------------------------------------------------
 
     def release(self):
-        """The process has ended, perhaps in the middle of something: its locks are gone, and its files closed."""
+        """Release the locks and close the files of a terminated process."""
         self._locks.clear()
         self._busy = 0.0
         self._root.end_process(self._host.world.now)
 
     def lose_power(self):
-        """Go back to what was durable by now, and any part of what was under way."""
+        """Keep the durable data and a random part of the unsynced writes."""
         self._root.lose_power(self._host.world.now, self._random)
 
     def wipe(self):
-        """Put an empty disk in the place of this one."""
         self._root = Folder()
 
     def files(self, path):
@@ -180,7 +175,7 @@ class VirtualDisk:
         return len(self._find(path).content)
 
     def flip(self, path, bit):
-        """Flip one bit of a file, as a disk does that grows old."""
+        """Flip one bit of a file to simulate bit rot."""
         self._find(path).flip(self._host.world.now, bit)
 
     def __repr__(self):

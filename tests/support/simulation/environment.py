@@ -1,4 +1,4 @@
-"""What a process asks the machine for, answered by the host that runs now: wall time, threads, chance."""
+"""Patches that redirect wall time, threads and randomness to the running simulated host."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class _Log(logging.Handler):
 
 
 class _Scopes(dict):
-    """A set that keeps its order: a scope cancels those inside it one after the other, and each may draw lots."""
+    """An ordered set of cancel scopes. Cancellation may draw random numbers, so its order must be fixed."""
 
     add = dict.setdefault
     remove = dict.__delitem__
@@ -45,7 +45,7 @@ class _Scopes(dict):
 
 @contextmanager
 def environment(world):
-    """Replace the few functions by which something real could come into ``world``."""
+    """Patch the sources of nondeterminism to use ``world``."""
 
     def nanoseconds():
         return int(wall() * 1e9)
@@ -55,7 +55,7 @@ def environment(world):
         return real() if host is None else host.clock.wall(host.loop.now)
 
     async def run_sync(function, *arguments, **_):
-        """Call ``function`` in the turn, and let the time pass that its work on the disk takes."""
+        """Call ``function`` inline, then wait for its simulated disk latency."""
         host = world.current
         await checkpoint()
         error = None
@@ -73,7 +73,7 @@ def environment(world):
         return result
 
     def call(_, job, done):
-        """Do the job in the next turn: the same for the thread of a writer."""
+        """Run a writer thread's job in the next loop iteration."""
         world.current.call(work_on, world.current, job, done)
 
     def work_on(host, job, done):

@@ -1,4 +1,4 @@
-"""Bad luck for machines and the links between them, of every kind that the world knows."""
+"""Generic fault injection for hosts, clocks, disks and network links."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ __all__ = ["Faults"]
 
 
 class Faults:
-    """Something happens every ``every`` seconds on average, until :meth:`end`, which mends everything.
+    """Injects a fault every ``every`` seconds on average, until :meth:`end`.
 
-    ``boot(host)`` starts what runs on a host. ``kinds`` are functions without arguments; one that stands there several
-    times comes as often.
+    ``boot(host)`` starts a host's process. ``kinds`` lists functions without arguments; repeat one to increase its
+    weight.
     """
 
     def __init__(self, world, every, boot):
@@ -47,12 +47,12 @@ class Faults:
             self._next()
 
     def strike(self, kind=None):
-        """Let one thing happen now, of this kind or of any, unless it is all over."""
+        """Inject the given fault or a random one, unless injection has stopped."""
         if not self._over:
             (kind or self._random.choice(self.kinds))()
 
     def end(self):
-        """Mend everything: all machines are up, their links whole and their disks fast."""
+        """Stop injecting faults, and restore all hosts, links and disks."""
         self._over = True
         self.heal()
         self.world.network.conditions = Conditions()
@@ -72,7 +72,7 @@ class Faults:
             self._boot(host)
 
     def crash(self, host=None):
-        """Take the power from a machine, for a while."""
+        """Power a host off temporarily."""
         self._stop(host or self._host(), "crash")
 
     def kill(self, host=None):
@@ -86,26 +86,26 @@ class Faults:
             self.world.after(self._random.expovariate(1 / self._every), self.revive, host)
 
     def pause(self, host=None):
-        """Let a process stand still, for a moment or for long."""
+        """Pause a process for a random time."""
         host = host or self._host()
         seconds = self._random.choice([0.2, 1.0, 3.0]) * self._random.uniform(0.5, 1.5)
-        self.world.say(f"{host.name} stands still for {seconds:.3f} s")
+        self.world.say(f"{host.name} is paused for {seconds:.3f} s")
         host.pause(seconds)
 
     def drift(self):
-        """Let a monotonic clock run a little faster or slower."""
+        """Change the rate of a monotonic clock slightly."""
         self._host().clock.drift(self.world.now, self._random.uniform(0.99, 1.01))
 
     def step_wall(self):
-        """Set a wall clock, by a moment or by a year."""
+        """Step a wall clock by a small or a large amount."""
         self._host().clock.step_wall(self._random.choice([-1, 1]) * self._random.choice([1, 3_600, 31_536_000]))
 
     def slow_disk(self):
-        """Let a disk be slow from now on, or fast again."""
+        """Make a disk slow, or restore its speed."""
         self._host().disk.pace = Pace(sync=self._random.choice([0.001, 0.001, 0.02, 0.2]))
 
     def fail_disk(self):
-        """Let a write or a sync fail before long."""
+        """Make an upcoming write or sync fail."""
         host = self._host()
         self.world.say(f"the disk of {host.name} fails")
         host.disk.errors = 0.2
@@ -113,20 +113,20 @@ class Faults:
     # --- links -----------------------------------------------------------------------------------
 
     def split(self):
-        """Let two parts of the network not hear each other."""
+        """Partition the network in two."""
         names = list(self.world.hosts)
         part = self._random.sample(names, self._random.randrange(1, len(names)))
         self.world.say(f"{' '.join(part)} cut off")
         self.world.network.split(part)
 
     def one_way(self):
-        """Let a host hear nobody, or nobody hear it."""
+        """Drop all inbound or all outbound traffic of a host."""
         cut = self._random.choice([self.world.network.deafen, self.world.network.mute])
         name = self._host().name
         self.world.say(f"{cut.__name__} {name}")
         cut(name)
 
     def heal(self):
-        """Make all links whole."""
+        """Remove all partitions."""
         self.world.say("links are whole")
         self.world.network.heal()

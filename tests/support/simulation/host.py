@@ -1,4 +1,4 @@
-"""One machine: its clocks, its disk, and the process that runs on it."""
+"""A simulated host with its clocks, disk and process."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from contextlib import suppress
 
 from anyio._backends._asyncio import _task_states
 
-from support.simulation.broken import Broken
 from support.simulation.clock import Clock
 from support.simulation.disk import VirtualDisk
 from support.simulation.loop import ProcessLoop
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Host"]
 
@@ -27,7 +27,7 @@ _RESTLESS = 20_000
 
 
 class Host:
-    """A machine called ``name``. ``lives`` counts the processes that it has had."""
+    """A simulated machine. ``lives`` counts its process starts."""
 
     def __init__(self, world, name, *, clock=None):
         self.world = world
@@ -51,7 +51,7 @@ class Host:
 
     @property
     def now(self):
-        """When it is for the process: later than in the world while it is held up in the middle of a turn."""
+        """The process's current time, which is ahead of simulation time while it blocks its loop."""
         return max(self.world.now, self._held)
 
     def boot(self, main, *arguments):
@@ -76,19 +76,19 @@ class Host:
             self.world.broke(task.exception())
 
     def call(self, callback, *arguments):
-        """Call something in the next turn of the process, as an arriving packet does; no effect while there is none."""
+        """Schedule a callback for the next loop iteration. Does nothing if the process is down."""
         if self.loop is not None:
             self.loop.call_soon(callback, *arguments)
             self._wake(self.world.now)
 
     def kill(self):
-        """End the process at once. What it has written stays, synced or not; its streams are closed by the machine."""
+        """Kill the process. Unsynced writes survive, and the host closes its streams."""
         if self.up:
             self.world.network.hang_up(self)
             self._end()
 
     def crash(self):
-        """Take the power away: of what was not synced anything may be gone, and nobody is told."""
+        """Simulate a power failure. Unsynced writes may be lost, and peers are not notified."""
         self.powered = False
         self._end()
         self.disk.lose_power()
@@ -104,7 +104,7 @@ class Host:
 
     @staticmethod
     def _dispose(loop):
-        """Throw the tasks away, in the same order each time. What they do and say on their way out reaches nobody."""
+        """Destroy the tasks in a deterministic order, suppressing the effects of their cleanup."""
         level = logging.root.manager.disable
         logging.disable()  # unlike an assignment, this clears the levels that loggers have cached
         for generator in list(loop._asyncgens):  # what closes the task that waits for one does not close what it awaits
@@ -125,22 +125,22 @@ class Host:
     # --- time ------------------------------------------------------------------------------------
 
     def pause(self, seconds):
-        """Give the process no processor for a while; its clocks go on, and what arrives waits for it."""
+        """Suspend the process. Its clocks keep running and incoming data is queued."""
         self._held = max(self._held, self.world.now + seconds)
         self._plan()
 
-    def stood_still_since(self, when):
-        """Whether the process got no processor at some time after ``when``, by the world's clock."""
+    def paused_since(self, when):
+        """Return whether the process was paused after the simulation time ``when``."""
         return self._held > when
 
     def spend(self, seconds):
-        """Let time pass inside the turn that runs now: for whatever blocks the event loop."""
+        """Advance time within the current iteration, to model a blocking call."""
         self._held = self.now + seconds
         if self.loop is not None:
             self.loop.now = self.clock.read(self._held)
 
     def _plan(self):
-        """Have the next turn when there is something to do."""
+        """Schedule the next loop iteration."""
         loop = self.loop
         if loop is not None:
             self._wake(self.world.now if not loop.idle else self.clock.reaches(loop.due()))
@@ -152,7 +152,7 @@ class Host:
             self.world.at(when, self._run, when)
 
     def _run(self, planned):
-        """Take turns until there is nothing to do now."""
+        """Run loop iterations until the process is idle."""
         if planned != self._due:
             return
         self._due = math.inf
@@ -171,7 +171,7 @@ class Host:
                 if self._held > world.now or (loop.idle and loop.due() > loop.now):
                     break
             else:
-                world.broke(Broken(f"{self.name} does not come to rest"))
+                world.broke(InvariantViolation(f"{self.name} never becomes idle"))
         world.current = None
         self._plan()
 

@@ -1,4 +1,4 @@
-"""Files and folders with two faces: what processes see, and what would be there after a loss of power."""
+"""Simulated files and directories, with separate visible and durable state."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ _SYNC = ("sync",)
 
 
 class _Journal:
-    """Steps, each with the time when it is done. That may lie in the future: then it can still be as if it never was.
+    """A journal of operations with completion times. Those not yet complete can be undone.
 
-    ``now`` is the time of the world in all methods, and ``when`` that of the step.
+    In all methods, ``now`` is the simulation time and ``when`` the operation's completion time.
     """
 
     def __init__(self):
         self._steps = []
 
     def sync(self, now, when):
-        """Have everything so far durable at ``when``."""
+        """Make all earlier operations durable at ``when``."""
         self._settle(now)
         self._steps.append((when, _SYNC))
 
@@ -28,7 +28,7 @@ class _Journal:
         self._steps.append((when, step))
 
     def _settle(self, now):
-        """Take over what a sync that has ended has made durable."""
+        """Apply completed syncs to the durable state."""
         steps = self._steps
         for place in range(len(steps) - 1, -1, -1):
             if steps[place][1] is _SYNC and steps[place][0] <= now:
@@ -45,7 +45,7 @@ class _Journal:
         del self._steps[:number]
 
     def _done(self, now):
-        """Forget what is not done by ``now``; return the steps that are, and are not durable."""
+        """Discard operations that are incomplete at ``now``; return the complete but unsynced ones."""
         self._settle(now)
         self._steps = [(when, step) for when, step in self._steps if when <= now]
         return [step for _, step in self._steps if step is not _SYNC]
@@ -63,7 +63,6 @@ class File(_Journal):
         self._durable = bytearray()
 
     def write(self, now, when, offset, data):
-        """Write over what is there, or behind it."""
         if len(self._steps) > _UNWRITTEN:
             self._settle(now)
         _write(self.content, offset, data)
@@ -75,12 +74,11 @@ class File(_Journal):
         self._add(when, size, None)
 
     def forget(self):
-        """A sync has failed: what was written since the last is in the memory, marked as if it were on the disk."""
+        """Model a failed fsync: dirty data stays cached but is marked clean."""
         while self._steps and self._steps[-1][1] is not _SYNC:
             self._steps.pop()
 
     def flip(self, now, bit):
-        """Change one bit for good."""
         self._settle(now)
         for data in (self.content, self._durable):
             if bit // 8 < len(data):
@@ -97,7 +95,7 @@ class File(_Journal):
             _apply(self.content, *step)
 
     def lose_power(self, now, random):
-        """Keep what is durable, and any part of the rest.
+        """Keep the durable data and a random part of the unsynced writes.
 
         The sectors of one write reach the disk in any order. The new size of a file may be there before them: then they
         are zeros. What was to follow such a write is not there.
@@ -135,7 +133,7 @@ class Folder(_Journal):
         self._durable = {}
 
     def change(self, when, *changes):
-        """Give names to files, or to None, at one stroke: ``change(when, "old", None, "new", file)`` renames."""
+        """Atomically link or unlink names. ``change(when, "old", None, "new", file)`` is a rename."""
         _change(self.names, *changes)
         self._add(when, *changes)
 
@@ -152,7 +150,7 @@ class Folder(_Journal):
             what.end_process(now)
 
     def lose_power(self, now, random):
-        """Keep what is durable, and the first of what was done since: file systems write names down in order."""
+        """Keep the durable entries and a prefix of later changes, as a journaling file system does."""
         steps = self._done(now)
         for step in steps[: random.randrange(len(steps) + 1)]:
             self._keep(*step)

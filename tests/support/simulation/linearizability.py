@@ -1,4 +1,4 @@
-"""Whether a history of one register is linearizable (Wing and Gong's search, with Lowe's memory of dead ends)."""
+"""A linearizability checker for one register (Wing and Gong's search with Lowe's memoization)."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _UNSEEN = object()
 
 @dataclass(eq=False)
 class Operation:
-    """``kind`` is read, write or cas; a cas has ``(expected, new)`` as argument, and whether it wrote as result.
+    """A read, write or cas. A cas takes ``(expected, new)`` and returns whether it wrote.
 
-    ``returned`` is None while nobody knows how it ended: it may take effect at any time after ``called``, or never.
+    ``returned`` is None if the outcome is unknown: it may take effect at any time after ``called``, or never.
     """
 
     kind: str
@@ -43,7 +43,7 @@ def _writes(operation):
 
 
 def _simplified(operations):
-    """Return the operations that explain something, by the time of their call, with one value for all unseen ones."""
+    """Return the relevant operations in call order, with all unobserved values merged into one."""
     operations = [o for o in operations if o.kind != "read" or o.returned is not None]
     seen = {o.result if o.kind == "read" else o.argument[0] for o in operations if o.kind != "write"}
 
@@ -76,10 +76,10 @@ def _steps(operations, done, state):
 
 
 def is_linearizable(operations, initial=None):
-    """Whether some order explains every result, and puts each operation between its call and its return.
+    """Return whether a sequential order explains all results and respects real-time order.
 
-    Operations of unknown outcome need not be used, so who has reached the same point with fewer of them can do all that
-    the other can. Without that rule each of them doubles the time that it takes to leave a dead end.
+    Operations with unknown outcome are optional, so a search state that used fewer of them dominates one that used
+    more. Without this pruning, each of them doubles the cost of backtracking.
     """
     operations = _simplified(operations)
     known = sum(1 << i for i, o in enumerate(operations) if o.returned is not None)

@@ -1,4 +1,4 @@
-"""The event loop of one process: asyncio's, without sockets, and with a clock that somebody else moves."""
+"""An asyncio event loop for a simulated process, with a virtual clock and no sockets."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["ProcessLoop"]
 
 
 class _Task(asyncio.Task):
-    """A task that sets keep in the same order in each run: anyio cancels the tasks of a set one after the other."""
+    """A task with a deterministic hash, because anyio cancels tasks in set order."""
 
     def __init__(self, loop, coroutine, **options):
         loop.tasks += 1
@@ -24,9 +24,9 @@ class _Task(asyncio.Task):
 
 
 class ProcessLoop(asyncio.BaseEventLoop):
-    """``now`` is the time that it shows; :meth:`turn` is one iteration. Nothing in it waits.
+    """A non-blocking event loop. ``now`` is its clock, and :meth:`turn` runs one iteration.
 
-    The two methods that a task calls most are asyncio's without their checks.
+    The two hottest methods omit asyncio's checks.
     """
 
     def __init__(self, now):
@@ -37,11 +37,9 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self.set_task_factory(_Task)
 
     def time(self):
-        """Return the time of the process."""
         return self.now
 
     def call_soon(self, callback, *args, context=None):
-        """Run ``callback`` in the next turn."""
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         return handle
@@ -54,7 +52,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
 
     @property
     def idle(self):
-        """Whether nothing waits for the next turn."""
+        """Whether no callback is ready."""
         return not self._ready
 
     def due(self):
@@ -65,7 +63,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
         return scheduled[0]._when if scheduled else math.inf
 
     def __enter__(self):
-        """Be the running loop: for one turn, or several."""
+        """Install this loop as the running loop."""
         events._set_running_loop(self)
         sys.set_asyncgen_hooks(*self._hooks)
 

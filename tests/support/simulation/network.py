@@ -1,4 +1,4 @@
-"""The network between machines: packets are lost, late, repeated and out of order; links are cut one way or both."""
+"""A simulated network with packet loss, delay, duplication, reordering, and one-way or two-way partitions."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ __all__ = ["Conditions", "Network"]
 
 @dataclass(frozen=True)
 class Conditions:
-    """What becomes of a packet. ``loss`` and ``repeat`` are chances; it takes ``delay`` to ``delay + spread`` seconds.
+    """Link quality. ``loss`` and ``repeat`` are probabilities; latency is ``delay`` to ``delay + spread``.
 
-    A repetition takes ``late`` times as long.
+    Times are in seconds. A duplicate takes ``late`` times as long.
     """
 
     loss: float = 0.0
@@ -27,10 +27,10 @@ class Conditions:
 
 
 class Network:
-    """Packets for whoever listens, and byte streams for whoever serves.
+    """Carries datagrams and byte streams between hosts.
 
-    ``cut`` holds the pairs (from, to) between which nothing passes; ``conditions`` hold for all others. ``patience`` is
-    how often a stream sends again before it is lost: 20 times are three minutes.
+    ``cut`` holds the partitioned (from, to) pairs; ``conditions`` applies to all others. ``patience`` is a stream's
+    retransmission limit: 20 corresponds to three minutes.
     """
 
     def __init__(self, world):
@@ -49,7 +49,7 @@ class Network:
         self._receivers[host.name] = receive
 
     def send(self, host, target, packet):
-        """Send a packet. What a process says on its way out, when it is not up any more, is not sent."""
+        """Send a packet, unless the sending process has terminated."""
         if not host.up or (host.name, target) in self.cut:
             return
         random, conditions = self.world.random, self.conditions
@@ -72,9 +72,9 @@ class Network:
         self._servers[str(address)] = host, host.lives, accept
 
     async def connect(self, host, address):
-        """Connect from ``host``; raises :class:`ConnectError` when nobody serves ``address``.
+        """Connect from ``host``. Raises :class:`ConnectError` if there is no listener at ``address``.
 
-        Where the network does not answer it waits for as long as a stream does.
+        During a partition it waits as long as a stream would retransmit.
         """
         target = self.world.hosts.get(str(address).partition(":")[0])
         for attempt in range(self.patience):
@@ -87,7 +87,7 @@ class Network:
         server, life, accept = self._servers.get(str(address), (None, 0, None))
         if server is None or not server.up or server.lives != life:
             await anyio.sleep(self.delay())
-            raise ConnectError(f"nobody listens at {address}")
+            raise ConnectError(f"no listener at {address}")
         ours, theirs = VirtualStream(self, host), VirtualStream(self, server)
         ours.join(theirs)
         self.streams = [stream for stream in self.streams if stream.alive or stream.peer.alive]
@@ -97,7 +97,7 @@ class Network:
         return ours
 
     def delay(self):
-        """Return how long something takes that is sent again until it arrives."""
+        """Return a delivery latency that includes retransmissions."""
         random, conditions = self.world.random, self.conditions
         delay, again = conditions.delay + random.random() * conditions.spread, 0.2
         while random.random() < conditions.loss:
@@ -105,11 +105,11 @@ class Network:
         return delay
 
     def passes(self, host, target):
-        """Whether anything gets from one machine to another now: it may be refused there."""
+        """Return whether one host can currently reach another."""
         return target.powered and (host.name, target.name) not in self.cut
 
     def hang_up(self, host):
-        """The process of a host has ended: its machine closes what it had open."""
+        """Close the streams of a host's terminated process."""
         for stream in self.streams:
             if stream.host is host:
                 stream.hang_up()
@@ -117,20 +117,20 @@ class Network:
     # --- cuts ------------------------------------------------------------------------------------
 
     def split(self, names):
-        """Let nothing pass between these hosts and the others."""
+        """Partition these hosts from the others."""
         hosts, names = self.world.hosts, set(names)
         self.cut |= {(a, b) for a in hosts for b in hosts if (a in names) != (b in names)}
 
     def deafen(self, name):
-        """Let nothing reach a host; what it sends passes."""
+        """Drop a host's inbound traffic."""
         self.cut |= {(other, name) for other in self.world.hosts}
 
     def mute(self, name):
-        """Let nothing leave a host; it hears the others."""
+        """Drop a host's outbound traffic."""
         self.cut |= {(name, other) for other in self.world.hosts}
 
     def heal(self):
-        """Let everything pass."""
+        """Remove all partitions."""
         self.cut = set()
 
     def __repr__(self):

@@ -1,4 +1,4 @@
-"""Simulating seed after seed, telling how to repeat the one that breaks, and which planted bugs are seen."""
+"""Shared simulation runner: seed ranges, failure reports, and checks of determinism and bug detection."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
-__all__ = ["assert_repeated", "assert_seen", "command", "retold", "run_seeds", "told"]
+__all__ = ["annotate_failure", "assert_detected", "assert_deterministic", "command", "format_failure", "run_seeds"]
 
 TESTS = Path(__file__).parents[2]
 
@@ -24,8 +24,8 @@ SEEDS = 20
 
 
 @contextmanager
-def retold(world, replay):
-    """Add the end of the story, and how to repeat it, to what is raised inside."""
+def annotate_failure(world, replay):
+    """Attach the end of the trace and the replay command to any exception from the block."""
     try:
         yield
     except Exception as error:
@@ -33,16 +33,16 @@ def retold(world, replay):
         raise
 
 
-def told(error, where=""):
-    """Return the story of a run that broke, what is wrong, and how to repeat it."""
+def format_failure(error, where=""):
+    """Format the trace, the error and the replay command of a failed run."""
     story, _, replay = error.__notes__[-1].rpartition("\n")
     return f"{story}\n{where}{type(error).__name__}: {error}\n{replay}"
 
 
 def run_seeds(simulate, count, summary, seed, runs, say):
-    """Run ``runs`` seeds from ``seed`` on; return whether everything held.
+    """Run ``runs`` seeds starting at ``seed``; return whether all passed.
 
-    ``summary`` is a text with the names of what ``count`` returns for each run, which is added up.
+    ``summary`` is a format string over the totals of the counters that ``count`` returns for each run.
     """
     started = time.perf_counter()
     totals = Counter()
@@ -50,7 +50,7 @@ def run_seeds(simulate, count, summary, seed, runs, say):
         try:
             done = simulate(number)
         except Exception as error:  # noqa: BLE001 - any exception is a defect
-            say(told(error))
+            say(format_failure(error))
             return False
         totals.update(count(done))
     seconds = time.perf_counter() - started
@@ -59,7 +59,7 @@ def run_seeds(simulate, count, summary, seed, runs, say):
 
 
 def command(run, description, unit, default, meaning, arguments=None):
-    """Return 0, or 1 when something did not hold; ``unit`` is what ``run`` is given beside the seed."""
+    """Parse the arguments, call ``run`` and return the exit status. ``unit`` names the run-length option."""
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument(f"--{unit}", type=int, default=default, help=meaning)
@@ -67,8 +67,8 @@ def command(run, description, unit, default, meaning, arguments=None):
     return 0 if run(options.seed, getattr(options, unit), lambda text: print(text, flush=True)) else 1
 
 
-def assert_repeated(program):
-    """See two processes print the same: what each randomises for itself, as the order of sets, changes nothing."""
+def assert_deterministic(program):
+    """Assert that a program prints the same output under two hash seeds."""
     command = [sys.executable, "-c", f"import sys; sys.path.append(sys.argv[1])\n{program}", str(TESTS)]
     first, second = (
         subprocess.run(
@@ -84,11 +84,11 @@ def assert_repeated(program):
     assert first == second
 
 
-def assert_seen(simulate, bug):
-    """See a planted bug at its seed, or at one of the next."""
+def assert_detected(simulate, bug):
+    """Assert that the simulation detects an injected bug within ``SEEDS`` seeds of its recorded one."""
     for seed in range(bug.seed, bug.seed + SEEDS):
         try:
             simulate(seed)
-        except Broken:
+        except InvariantViolation:
             return
-    pytest.fail(f"{SEEDS} seeds from {bug.seed} on do not show it")
+    pytest.fail(f"the bug was not detected in {SEEDS} seeds starting at {bug.seed}")

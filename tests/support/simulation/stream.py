@@ -1,4 +1,4 @@
-"""Byte streams between machines: whole and in order as TCP's, and as late, stuck or reset as those."""
+"""Simulated TCP streams: reliable and ordered, but subject to delays, stalls and resets."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _END = b""
 
 
 class VirtualStream(ByteStream):
-    """The end of a connection that belongs to a process of ``host``; :meth:`join` gives it the other end.
+    """One end of a connection, owned by a process on ``host``; :meth:`join` connects it to the other.
 
-    What cannot pass is sent again, ever more rarely, and after the network's ``patience`` the connection is lost.
+    It retransmits with backoff, and resets after the network's ``patience`` attempts.
     """
 
     def __init__(self, network, host):
@@ -37,7 +37,6 @@ class VirtualStream(ByteStream):
         self._changed = Signal()
 
     def join(self, peer):
-        """Become the two ends of one connection."""
         self.peer, peer.peer = peer, self
 
     @property
@@ -48,7 +47,7 @@ class VirtualStream(ByteStream):
     # --- what a process does with it -------------------------------------------------------------
 
     async def send(self, item):
-        """Send, after waiting for room."""
+        """Send data, waiting for buffer space first."""
         await anyio.lowlevel.checkpoint()
         while self._unread >= _WINDOW and not self._broken and not self._closed:
             await self._changed.wait()
@@ -94,24 +93,24 @@ class VirtualStream(ByteStream):
     # --- what happens to it ----------------------------------------------------------------------
 
     def on_read(self, size):
-        """The peer has read something: there is room again."""
+        """Release buffer space after the peer has read."""
         self._unread -= size
         self.host.call(self._changed.set)
 
     def reset(self):
-        """Lose the connection, here and now; what has arrived can still be read."""
+        """Reset the connection. Data already received stays readable."""
         self._way.clear()
         self._broken = True
         self.host.call(self._changed.set)
 
     def hang_up(self):
-        """The process has ended, and its machine has not: the peer is told."""
+        """Notify the peer that the process has exited while its host is still up."""
         if not self._closed and not self._broken:
             self._post(_END)
             self._closed = True
 
     def _post(self, data):
-        """Put something on its way, behind what is there already. A process that has ended sends nothing."""
+        """Queue an item for in-order delivery, unless the process has terminated."""
         if not self.alive:
             return
         when = self.host.now + self._network.delay()
@@ -122,7 +121,7 @@ class VirtualStream(ByteStream):
         self._world.at(when, self._carry)
 
     def _carry(self):
-        """Hand over what should have arrived by now, or try again later."""
+        """Deliver the items that are due, or schedule a retransmission."""
         peer, way = self.peer, self._way
         while way and way[0][0] <= self._world.now:
             if not self._network.passes(self.host, peer.host):

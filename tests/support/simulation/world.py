@@ -1,4 +1,4 @@
-"""The world: machines, a network between them, and everything that happens in the order of its time."""
+"""The discrete-event scheduler of the simulation, with its hosts and network."""
 
 from __future__ import annotations
 
@@ -16,12 +16,10 @@ __all__ = ["World"]
 
 
 class World:
-    """One thread, one queue of events, and one ``random`` that decides everything: a seed gives the same run again.
+    """A deterministic event queue with one seeded ``random``. As a context manager, it kills all processes on exit.
 
-    A context manager, that ends the processes which still run.
-
-    ``now`` is in seconds. ``turns`` counts the iterations of all event loops. ``watch`` is called with each host after
-    each of its turns, and may raise :class:`Broken`. ``trace`` takes what is worth reading when something breaks.
+    ``now`` is in seconds. ``turns`` counts the iterations of all event loops. ``watch`` is called with a host after
+    each of its iterations, and may raise :class:`InvariantViolation`. ``trace`` collects events for failure reports.
     """
 
     def __init__(self, seed, *, watch=None, memory=400):
@@ -45,7 +43,7 @@ class World:
         return host
 
     def at(self, when, action, *arguments):
-        """Call ``action`` at a time; what is due at the same time comes in the order of the calls."""
+        """Schedule ``action`` at a time. Simultaneous actions run in FIFO order."""
         self._order += 1
         heapq.heappush(self._events, (when, self._order, action, arguments))
 
@@ -54,25 +52,25 @@ class World:
         self.at(self.now + delay, action, *arguments)
 
     def say(self, text, *details):
-        """Add a line to the trace; ``details`` are shown by their repr, when somebody reads it."""
+        """Add a line to the trace. ``details`` are formatted lazily with repr."""
         self.trace.append((self.now, text, details))
 
     def broke(self, error):
-        """End the run with ``error``: the way for checks that are called by code that would contain it."""
+        """Fail the run with ``error``. For checks whose caller would swallow an exception."""
         if self._broken is None:
             self._broken = error
 
     @contextmanager
     def deaf(self):
-        """Inside, nothing breaks the run: for what a process does when it is no more."""
+        """Ignore failures during the block, for the cleanup of a killed process."""
         broken = self._broken
         yield
         self._broken = broken
 
     def run(self, until=math.inf, *, turns=math.inf, when=None):
-        """Let everything happen up to the time ``until``, for ``turns``, or until ``when()`` holds.
+        """Run until the time ``until``, for ``turns`` iterations, or until ``when()`` holds.
 
-        Raises what :meth:`broke` was told.
+        Raises the error passed to :meth:`broke`.
         """
         last = self.turns + turns
         events = self._events

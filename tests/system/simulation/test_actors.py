@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 
 from support.seeding import seed_randomness
-from support.simulation import Broken
+from support.simulation import InvariantViolation
 from support.simulation.actors.bugs import BUGS, STATIC
 from support.simulation.actors.durable.bugs import DURABLE_BUGS, UNFENCED
 from support.simulation.actors.run import run, simulate
-from support.simulation.runs import assert_repeated, assert_seen
+from support.simulation.runs import assert_detected, assert_deterministic
 
 pytestmark = pytest.mark.once
 
@@ -36,7 +36,7 @@ def test_actor_invariants_hold_under_simulated_faults(seed, static):
 
 @pytest.mark.slow
 def test_actor_simulation_is_deterministic_across_processes():
-    assert_repeated(
+    assert_deterministic(
         "from support.simulation.actors.run import simulate\n"
         "cluster = simulate(9, 8)\n"
         "print(cluster.world.turns, cluster.world.story(400))"
@@ -54,19 +54,19 @@ def test_actor_simulation_does_not_depend_on_the_suites_seed(monkeypatch):
 
 @pytest.mark.slow
 def test_actor_simulation_failure_prints_its_history_and_replay_command(monkeypatch):
-    BUGS["an actor is run by what is remembered"].plant(monkeypatch)
+    BUGS["an actor is run by what is remembered"].inject(monkeypatch)
     said = []
     assert not run(1, 3, said.append)
-    story, _, end = said[0].partition("\nBroken: ")
+    story, _, end = said[0].partition("\nInvariantViolation: ")
     assert "on_activate under 0" in story
-    assert re.search(r"begins under 0 .*\nreplay: make sim-actors SEED=\d RUNS=1$", end)
+    assert re.search(r"with fence 0 .*\nreplay: make sim-actors SEED=\d RUNS=1$", end)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_actor_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch, name):
-    BUGS[name].plant(monkeypatch)
-    with pytest.raises(Broken):
+    BUGS[name].inject(monkeypatch)
+    with pytest.raises(InvariantViolation):
         simulate(BUGS[name].seed, 20, static=BUGS[name].variant == STATIC)
 
 
@@ -74,8 +74,8 @@ def test_actor_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", BUGS)
 def test_actor_simulation_finds_every_injected_bug(monkeypatch, name):
-    BUGS[name].plant(monkeypatch)
-    assert_seen(partial(simulate, static=BUGS[name].variant == STATIC), BUGS[name])
+    BUGS[name].inject(monkeypatch)
+    assert_detected(partial(simulate, static=BUGS[name].variant == STATIC), BUGS[name])
 
 
 @pytest.mark.slow
@@ -87,8 +87,8 @@ def test_durable_actors_apply_each_acknowledged_operation_once():
 
 @pytest.mark.slow
 def test_actor_simulation_finds_an_injected_unfenced_save(monkeypatch):
-    DURABLE_BUGS[UNFENCED].plant(monkeypatch)
-    with pytest.raises(Broken):
+    DURABLE_BUGS[UNFENCED].inject(monkeypatch)
+    with pytest.raises(InvariantViolation):
         simulate(DURABLE_BUGS[UNFENCED].seed, durable=True)
 
 
@@ -96,5 +96,5 @@ def test_actor_simulation_finds_an_injected_unfenced_save(monkeypatch):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", DURABLE_BUGS)
 def test_every_injected_bug_of_durable_actors_is_found(monkeypatch, name):
-    DURABLE_BUGS[name].plant(monkeypatch)
-    assert_seen(partial(simulate, durable=True), DURABLE_BUGS[name])
+    DURABLE_BUGS[name].inject(monkeypatch)
+    assert_detected(partial(simulate, durable=True), DURABLE_BUGS[name])

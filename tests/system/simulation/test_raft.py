@@ -7,14 +7,14 @@ import pytest
 
 from orbit_net.errors import OrbitError
 from orbit_net.raft import RaftConfig
-from support.simulation.broken import Broken
 from support.simulation.disk import Pace
 from support.simulation.network import Conditions
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
 from support.simulation.raft.variant import Variant
-from support.simulation.runs import assert_repeated
+from support.simulation.runs import assert_deterministic
+from support.simulation.violation import InvariantViolation
 
 pytestmark = pytest.mark.once
 
@@ -31,7 +31,7 @@ def test_raft_invariants_hold_under_simulated_faults(seed):
 
 @pytest.mark.slow
 def test_raft_simulation_is_deterministic_across_processes():
-    assert_repeated(
+    assert_deterministic(
         "from support.simulation.raft.run import simulate\n"
         "story = simulate(2, 2_000).world.story(10_000)\n"
         "assert 'the leader of term' in story\n"
@@ -42,12 +42,12 @@ def test_raft_simulation_is_deterministic_across_processes():
 def test_raft_simulation_failure_prints_its_history_and_replay_command(monkeypatch):
     def broken(self, turns):
         self.world.say("a leader is cut off")
-        raise Broken("election safety")
+        raise InvariantViolation("election safety")
 
     monkeypatch.setattr(Cluster, "run", broken)
     said = []
     assert not run(5, 300, said.append)
-    assert "a leader is cut off\nseed 5: Broken: election safety\n" in said[0]
+    assert "a leader is cut off\nseed 5: InvariantViolation: election safety\n" in said[0]
     assert said[0].endswith("make sim-raft SEED=5 STEPS=300")
 
 
@@ -58,7 +58,7 @@ PATIENCE = 25
 def catch(monkeypatch, name):
     """Plant a bug, and let the simulation find it."""
     bug = BUGS[name]
-    bug.plant(monkeypatch)
+    bug.inject(monkeypatch)
     with pytest.raises((AssertionError, OrbitError, LookupError)):
         for seed in range(bug.seed, bug.seed + PATIENCE):
             simulate(seed, variant=bug.variant)
@@ -68,7 +68,7 @@ def catch(monkeypatch, name):
 def test_every_raft_mutation_still_applies_to_the_source():
     for bug in BUGS.values():
         with pytest.MonkeyPatch.context() as patch:
-            bug.plant(patch)
+            bug.inject(patch)
 
 
 @pytest.mark.parametrize(

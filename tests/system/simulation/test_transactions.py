@@ -6,8 +6,8 @@ import pytest
 
 from orbit_net.errors import TransactionAborted
 from orbit_net.transactions import TransactionConfig
-from support.simulation import Broken
-from support.simulation.runs import assert_repeated, assert_seen
+from support.simulation import InvariantViolation
+from support.simulation.runs import assert_detected, assert_deterministic
 from support.simulation.transactions.bank import Bank
 from support.simulation.transactions.bugs import BUGS
 from support.simulation.transactions.run import run, simulate
@@ -40,7 +40,7 @@ def test_transaction_invariants_hold_under_simulated_faults(seed):
 
 @pytest.mark.slow
 def test_transaction_simulation_is_deterministic_across_processes():
-    assert_repeated(
+    assert_deterministic(
         "from support.simulation.transactions.run import simulate\n"
         "bank = simulate(4, 40)\n"
         "print(bank.world.turns, bank.world.story(400))"
@@ -74,24 +74,24 @@ def test_transactions_that_expire_while_the_coordinator_is_paused_abort():
 
 @pytest.mark.slow
 def test_transaction_simulation_failure_prints_history_and_replay_command(monkeypatch):
-    BUGS["a decision is told only once"].plant(monkeypatch)
+    BUGS["a decision is told only once"].inject(monkeypatch)
     said = []
     assert not run(1, 3, said.append)
-    story, _, end = said[0].partition("\nBroken: ")
+    story, _, end = said[0].partition("\nInvariantViolation: ")
     assert " starts" in story
-    assert re.search(r"is not over: .*\nreplay: make sim-tx SEED=\d RUNS=1$", end)
+    assert re.search(r"unfinished after .* without faults: .*\nreplay: make sim-tx SEED=\d RUNS=1$", end)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_transaction_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch, name):
-    BUGS[name].plant(monkeypatch)
-    with pytest.raises(Broken):
+    BUGS[name].inject(monkeypatch)
+    with pytest.raises(InvariantViolation):
         simulate(BUGS[name].seed)
 
 
 @pytest.mark.stress
 @pytest.mark.parametrize("name", BUGS)
 def test_transaction_simulation_finds_every_injected_bug(monkeypatch, name):
-    BUGS[name].plant(monkeypatch)
-    assert_seen(simulate, BUGS[name])
+    BUGS[name].inject(monkeypatch)
+    assert_detected(simulate, BUGS[name])

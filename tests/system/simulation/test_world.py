@@ -6,7 +6,7 @@ import anyio
 import pytest
 from anyio import to_thread
 
-from support.simulation import Broken, Clock, Conditions, World
+from support.simulation import Clock, Conditions, InvariantViolation, World
 
 pytestmark = pytest.mark.once
 
@@ -127,11 +127,11 @@ def test_simulated_worker_thread_takes_time_without_blocking_the_loop(world):
 
 def test_first_invariant_violation_ends_the_simulation(world):
     async def main():
-        world.broke(Broken("first"))
-        world.broke(Broken("second"))
+        world.broke(InvariantViolation("first"))
+        world.broke(InvariantViolation("second"))
 
     world.host("a").boot(main)
-    with pytest.raises(Broken, match="first"):
+    with pytest.raises(InvariantViolation, match="first"):
         world.run(1)
 
 
@@ -141,7 +141,7 @@ def test_simulation_detects_a_busy_loop(world):
             await anyio.lowlevel.checkpoint()
 
     world.host("a").boot(main)
-    with pytest.raises(Broken, match="does not come to rest"):
+    with pytest.raises(InvariantViolation, match="never becomes idle"):
         world.run(1)
 
 

@@ -14,7 +14,7 @@ from orbit_net.client import Channel
 from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.proto.orbit.node import LatencyReport, MemberReport, NodePhase, TransactionReport
 from orbit_net.server import Server
-from support.fake_nodes import MadeUpNode, made_up_cluster, report
+from support.fake_nodes import FakeNode, fake_cluster, report
 from support.settle import until
 from support.timeouts import HANG
 
@@ -193,7 +193,7 @@ class Watching:
 
 async def test_a_node_that_does_not_answer_delays_no_other():
     """The others are asked on and on while it is waited for."""
-    async with made_up_cluster("node-1", "node-2", "node-3") as (servers, nodes):
+    async with fake_cluster("node-1", "node-2", "node-3") as (servers, nodes):
         nodes["node-2"].silence = anyio.Event()
         async with Watching(servers["node-1"].address) as census:
             await until(lambda: min(nodes["node-1"].asked, nodes["node-3"].asked) > 5)
@@ -205,7 +205,7 @@ async def test_a_node_that_does_not_answer_delays_no_other():
 
 
 async def test_watch_lists_transactions_only_on_nodes_with_some_in_doubt():
-    async with made_up_cluster("node-1", "node-2") as (servers, nodes):
+    async with fake_cluster("node-1", "node-2") as (servers, nodes):
         nodes["node-2"].fields["transactions"] = TransactionReport(in_doubt=1, oldest_in_doubt=75.0)
         async with Watching(servers["node-1"].address) as census:
             await until(lambda: len(census) == 2 and all(sighting.answers for sighting in census))
@@ -218,14 +218,14 @@ async def test_watch_lists_transactions_only_on_nodes_with_some_in_doubt():
 
 
 async def test_unresponsive_node_is_reported_as_timed_out():
-    async with made_up_cluster("node-1") as (servers, nodes):
+    async with fake_cluster("node-1") as (servers, nodes):
         nodes["node-1"].silence = anyio.Event()
         async with Watching(servers["node-1"].address, patience=0.05) as census:
             await until(lambda: ["timed out" in sighting.failure for sighting in census] == [True])
 
 
 async def test_watch_sees_a_restarted_node_without_waiting_for_backoff():
-    server = await Server([MadeUpNode("node-1")]).open()
+    server = await Server([FakeNode("node-1")]).open()
     [target] = await server.listen("127.0.0.1:0")
     async with Watching(target) as census:
         sighting = census.find(target)
@@ -234,7 +234,7 @@ async def test_watch_sees_a_restarted_node_without_waiting_for_backoff():
         await until(lambda: sighting.failure)
         asked = sighting.asked
         await until(lambda: sighting.asked > asked + 5)
-        async with Server([MadeUpNode("node-1")]) as again:
+        async with Server([FakeNode("node-1")]) as again:
             await again.listen(target)
             await until(lambda: sighting.answers)
 

@@ -12,7 +12,7 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 
 from orbit_net.node import NodeConfig, OrbitNode
 from support.etcd_server import free_ports
-from support.fake_nodes import made_up_cluster
+from support.fake_nodes import fake_cluster
 from support.terminal import Terminal
 from support.timeouts import HANG
 
@@ -24,7 +24,7 @@ COMMAND = [sys.executable, "-m", "orbit_net.cli"]
 
 
 async def test_top_discovers_nodes_reacts_to_keys_and_shows_a_lost_node():
-    async with made_up_cluster("node-1", "node-2", "node-3") as (servers, _):
+    async with fake_cluster("node-1", "node-2", "node-3") as (servers, _):
         with Terminal("top", "--plaintext", servers["node-1"].address, "--interval", "0.2") as terminal:
             await terminal.shows("3 nodes  ·  leader node-1 in term 4", "node-3  serving", "NODE▲")
             terminal.press("r")
@@ -47,7 +47,7 @@ async def test_top_discovers_nodes_reacts_to_keys_and_shows_a_lost_node():
 
 
 async def test_ctrl_c_exits_top_with_0_and_restores_the_terminal():
-    async with made_up_cluster("node-1") as (servers, _):
+    async with fake_cluster("node-1") as (servers, _):
         with Terminal("top", "--plaintext", servers["node-1"].address) as terminal:
             await terminal.shows("node-1  serving")
             terminal.press("\x03")
@@ -57,7 +57,7 @@ async def test_ctrl_c_exits_top_with_0_and_restores_the_terminal():
 
 
 async def test_piped_top_prints_plain_text_and_status_exits_1_for_a_lost_node():
-    async with made_up_cluster("node-1", "node-2") as (servers, _):
+    async with fake_cluster("node-1", "node-2") as (servers, _):
         options = ["--plaintext", servers["node-2"].address, "--interval", "0.1"]
         done = await anyio.run_process([*COMMAND, "top", *options])
         lines = done.stdout.decode().splitlines()
@@ -72,7 +72,7 @@ async def test_piped_top_prints_plain_text_and_status_exits_1_for_a_lost_node():
 
 
 async def test_status_prints_one_json_document_and_top_one_per_interval():
-    async with made_up_cluster("node-1", "node-2") as (servers, _):
+    async with fake_cluster("node-1", "node-2") as (servers, _):
         options = ["--plaintext", servers["node-1"].address, "--json", "--interval", "0.1"]
         done = await anyio.run_process([*COMMAND, "status", *options])
         found = json.loads(done.stdout)

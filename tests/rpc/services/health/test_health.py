@@ -15,7 +15,7 @@ from orbit_net.proto.orbit import shared
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
 from orbit_net.server import Server, ServerSettings
 from support.settle import assert_no_leaks
-from support.timeouts import until_begun
+from support.timeouts import retry_until_started
 
 pytestmark = pytest.mark.anyio
 
@@ -74,7 +74,7 @@ async def test_unchanged_health_watch_stays_open_until_its_deadline(served):
                     seen.append((await anext(watch)).status)
         assert caught.value.status is Status.DEADLINE_EXCEEDED
 
-    await until_begun(call, lambda: seen)
+    await retry_until_started(call, lambda: seen)
     assert set(seen) == {ServingStatus.SERVING}
 
 

@@ -1,1 +1,1 @@
-"""Nodes of actors under leases of etcd in the simulated world, and all that must hold of them."""
+"""Simulation of actor nodes with etcd leases, and its invariants."""

@@ -1,4 +1,4 @@
-"""The actor of the simulation: a list of numbers, which it keeps in the database."""
+"""The simulated actor, which stores a list of numbers in the database."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BEYOND = "the next one failed"
 
 
 class Account:
-    """``member`` is the node that it lives on. Each method is given the ``number`` of the operation of a client."""
+    """An actor hosted on ``member``. Each method takes the ``number`` of a client operation."""
 
     def __init__(self, member, reference):
         self.reference = reference
@@ -25,17 +25,14 @@ class Account:
         self._database = member.cluster.database
 
     async def on_activate(self):
-        """Read."""
         with self._ledger.hook(self, self._member, begins=True):
             self.entries = await self._database.load(self.reference)
 
     async def on_deactivate(self):
-        """Write, for the last time."""
         with self._ledger.hook(self, self._member, begins=False):
             await self._save(self.entries)
 
     async def write(self, number, seconds):
-        """Add the number."""
         with self._ledger.turn(self, self._member, number):
             await anyio.sleep(seconds)
             await self._save((*self.entries, number))
@@ -52,7 +49,6 @@ class Account:
 
     @idempotent
     async def read(self, number):
-        """Return everything."""
         with self._ledger.turn(self, self._member, number, again=True):
             return self.entries
 

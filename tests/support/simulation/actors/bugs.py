@@ -1,4 +1,4 @@
-"""Bugs to be planted in actors and their directory: what the simulation has to see."""
+"""Bugs to inject into actors and their directory, which the simulation must detect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Those who invoke actors, by whatever node, and remember what they were told."""
+"""Simulated clients that invoke actors through random nodes and record the results."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import anyio
 
 from orbit_net.errors import InvocationFailed, OrbitError, Overloaded
 from support.simulation.actors.account import BEYOND, ELSEWHERE, Account
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["COMES_BACK", "Clients", "Operation"]
 
@@ -31,9 +31,9 @@ COMES_BACK = "is itself waiting for this call"
 
 @dataclass
 class Operation:
-    """What a client asked, and when, by the world's clock; ``outcome`` is a value or an error, or None so far.
+    """A client operation, timed in simulation time. ``outcome`` is a value, an error, or None while pending.
 
-    The client goes away after ``patience`` seconds, whatever ``timeout`` it has named.
+    The client cancels after ``patience`` seconds, regardless of ``timeout``.
     """
 
     number: int
@@ -47,7 +47,7 @@ class Operation:
 
     @property
     def ends(self):
-        """When nobody waits any more."""
+        """The time at which the client stops waiting."""
         return self.called + min(self.timeout, self.patience)
 
 
@@ -70,7 +70,7 @@ class Clients:
             self._world.after(self._random.expovariate(1 / self._every), self._ask)
 
     def end(self):
-        """Ask no more."""
+        """Stop issuing operations."""
         self._over = True
 
     def _ask(self):
@@ -79,17 +79,17 @@ class Clients:
         self.ask_somewhere(kind, self.key(), self._random.choice(_PACES))
 
     def ask_somewhere(self, kind, key, seconds):
-        """Begin an operation by a node that runs, if there is one, before the end."""
+        """Start an operation on a running node, if there is one and the clients have not stopped."""
         members = [member for member in self._cluster.members.values() if member.runs]
         if members and not self._over:
             self.ask(self._random.choice(members), kind, key=key, seconds=seconds)
 
     def key(self):
-        """Return one of the actors of now."""
+        """Return the key of an actor in the current working set."""
         return f"{int(self._world.now // _WINDOW)}.{self._random.randrange(4)}"
 
     def ask(self, member, kind, *, key=None, timeout=None, seconds=0.0, patience=math.inf):
-        """Begin an operation; return its record."""
+        """Start an operation and return its record."""
         random = self._random
         self._number += 1
         timeout = random.choice([0.3, 3.0, 10.0, 10.0]) if timeout is None else timeout
@@ -120,7 +120,7 @@ class Clients:
             self._take_value(operation, ref.reference, value, kept)
         operation.returned = self._world.now
         late = anyio.current_time() - began - operation.timeout
-        stood = member.host.stood_still_since(operation.called)
+        stood = member.host.paused_since(operation.called)
         if late > _SLACK and not stood:
             self._broken(f"{operation} has ended {late:.3f} s late")
 
@@ -146,7 +146,7 @@ class Clients:
                 self._broken(f"{operation} has come round")
 
     def _take_error(self, operation, error):
-        """Who is told that nothing was carried out has to be right, and nobody is refused for nothing."""
+        """Check that an error is justified, and that a claim of non-execution is true."""
         text = str(error)
         if isinstance(error, InvocationFailed):
             if not any(reason in text for reason in (ELSEWHERE, BEYOND, COMES_BACK)):
@@ -155,4 +155,4 @@ class Clients:
             self._cluster.ledger.deny(operation.number)
 
     def _broken(self, text):
-        self._world.broke(Broken(text))
+        self._world.broke(InvariantViolation(text))

@@ -1,12 +1,12 @@
-"""Nodes of actors, their etcd and their clients in a world of bad luck."""
+"""A simulated cluster of actor nodes, with etcd, clients and fault injection."""
 
 from __future__ import annotations
 
 from support.simulation.actors.clients import Clients
-from support.simulation.actors.convergence import Calm
+from support.simulation.actors.convergence import ConvergenceCheck
 from support.simulation.actors.database import Database
 from support.simulation.actors.etcd import Etcd
-from support.simulation.actors.faults import Troubles
+from support.simulation.actors.faults import ActorFaults
 from support.simulation.actors.ledger import Ledger
 from support.simulation.actors.member import Member
 from support.simulation.actors.variant import Variant
@@ -21,9 +21,9 @@ _REST = 15.0
 
 
 class Cluster:
-    """``members`` by name: those that host actors, and ``z``, which only asks. A context manager, as its world is."""
+    """A context manager for the cluster. ``members`` has the actor hosts and the client-only node ``z``."""
 
-    member_class, clients_class, troubles_class = Member, Clients, Troubles
+    member_class, clients_class, faults_class = Member, Clients, ActorFaults
 
     def __init__(self, seed, variant=None, *, static=False):
         self.world = world = World(seed)
@@ -42,7 +42,7 @@ class Cluster:
         for member in self.members.values():
             member.boot()
         self.clients = self.clients_class(self, 0.1)
-        self.troubles = self.troubles_class(self)
+        self.troubles = self.faults_class(self)
         world.watch = self.troubles.look
 
     def _set_up_storage(self):
@@ -59,15 +59,14 @@ class Cluster:
         self.world.__exit__()
 
     def boot(self, host):
-        """Start what runs on a host."""
         self.members.get(host.name, self.etcd).boot()
 
     def ended(self, member):
-        """A node has left its block: it is started again."""
+        """Restart a node that has shut down."""
         self.troubles.kill(member.host)
 
     def run(self, seconds):
-        """Let things happen for so many seconds, then let them calm down; raises :class:`Broken`."""
+        """Inject faults for the given time, then check convergence. Raises :class:`InvariantViolation`."""
         world = self.world
         world.run(world.now + seconds)
         self.clients.end()
@@ -82,4 +81,4 @@ class Cluster:
         self._check()
 
     def _check(self):
-        Calm(self).check()
+        ConvergenceCheck(self).check()

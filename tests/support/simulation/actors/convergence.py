@@ -1,18 +1,18 @@
-"""What has to be well once the faults are over."""
+"""Liveness checks that run after fault injection has stopped."""
 
 from __future__ import annotations
 
 from support.simulation.actors.clients import COMES_BACK
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
-__all__ = ["Calm"]
+__all__ = ["ConvergenceCheck"]
 
 _SOON = 4.0
 """Seconds: far less than the longest lease, and enough for a few tries."""
 
 
-class Calm:
-    """Asks every actor by every node, while nodes leave and come back; goes round in circles; overloads somebody."""
+class ConvergenceCheck:
+    """Checks recovery by invoking every actor through every node, with restarts, call cycles and overload."""
 
     def __init__(self, cluster):
         self._cluster = cluster
@@ -21,27 +21,27 @@ class Calm:
         self._members = list(cluster.members.values())
 
     def check(self):
-        """Raises :class:`Broken` unless everything is well."""
+        """Raise :class:`InvariantViolation` unless the cluster has recovered."""
         for member in self._members:
             if not member.runs:
-                raise Broken(f"after the last fault, {member.host.name} does not run")
-        self._everybody_answers("after the last fault")
-        self._circles_are_refused()
-        self._a_node_leaves()
-        self._a_node_is_started_again()
+                raise InvariantViolation(f"after the last fault, {member.host.name} does not run")
+        self._check_all_respond("after the last fault")
+        self._check_cycles_rejected()
+        self._check_shutdown()
+        self._check_restart()
         if self._cluster.etcd is not None:
-            self._etcd_is_away()
-        self._a_storm_passes()
+            self._check_etcd_outage()
+        self._check_overload()
 
     def _end(self, operations, within=_SOON):
-        """Wait for the ends of operations."""
+        """Wait for operations to finish."""
         self._world.run(self._world.now + within, when=lambda: all(one.returned is not None for one in operations))
         for one in operations:
             if one.returned is None:
-                raise Broken(f"{one} has no answer in {within:g} s")
+                raise InvariantViolation(f"{one} timed out after {within:g} s")
 
-    def _everybody_answers(self, when, within=_SOON):
-        """Every actor answers soon, whoever asks."""
+    def _check_all_respond(self, when, within=_SOON):
+        """Check that every actor responds promptly through every node."""
         keys = sorted(str(reference.key) for reference in self._cluster.ledger.kept)[-6:]
         operations = [
             self._clients.ask(member, "read", key=key, timeout=within)
@@ -52,18 +52,18 @@ class Calm:
         self._end(operations, within + 1)
         for one in operations:
             if isinstance(one.outcome, Exception):
-                raise Broken(f"{when}, {one} fails")
+                raise InvariantViolation(f"{when}, {one} fails")
 
-    def _circles_are_refused(self):
-        """At once, and not when somebody's time is up; what is no circle comes to its end."""
+    def _check_cycles_rejected(self):
+        """Check that call cycles are rejected without a timeout, and that acyclic chains complete."""
         circles = [self._clients.ask(member, "circle", timeout=30.0) for member in self._members]
         self._end(circles)
         for one in circles:
             if COMES_BACK not in str(one.outcome):
-                raise Broken(f"{one} should be refused")
+                raise InvariantViolation(f"{one} should be refused")
 
-    def _a_node_leaves(self):
-        """Its actors move, and nobody who writes notices."""
+    def _check_shutdown(self):
+        """Check that a graceful shutdown moves actors without failing writes."""
         world, random = self._world, self._world.random
         leaving, *others = random.sample(self._members[:-1], len(self._members) - 1)
         others.append(self._members[-1])
@@ -76,28 +76,28 @@ class Calm:
         self._end(operations, _SOON + 1)
         for one in operations:
             if isinstance(one.outcome, Exception):
-                raise Broken(f"while {leaving.host.name} leaves, {one} fails")
+                raise InvariantViolation(f"while {leaving.host.name} leaves, {one} fails")
         self._cluster.troubles.revive(leaving.host)
 
-    def _a_node_is_started_again(self):
-        """Nobody waits for the lease of its life before."""
+    def _check_restart(self):
+        """Check that a restart does not wait for the node's previous lease to expire."""
         host = self._world.random.choice(self._members[:-1]).host
         host.kill()
         self._cluster.troubles.revive(host)
         self._world.run(self._world.now + 1.0)
-        self._everybody_answers(f"after {host.name} was started again", 2.0)
+        self._check_all_respond(f"after {host.name} was started again", 2.0)
 
-    def _etcd_is_away(self):
-        """For longer than the lease: when it is back, so is everybody, under leases of now."""
+    def _check_etcd_outage(self):
+        """Check that all nodes get new leases after an etcd outage longer than the lease."""
         world, host = self._world, self._cluster.etcd.host
         host.kill()
         world.run(world.now + 1.3 * self._cluster.variant.etcd.lease)
         self._cluster.troubles.revive(host)
         world.run(world.now + 2.5)
-        self._everybody_answers("after etcd has come back", 2.0)
+        self._check_all_respond("after etcd has come back", 2.0)
 
-    def _a_storm_passes(self):
-        """More than an actor can do, by clients of whom half go away: then it answers at once."""
+    def _check_overload(self):
+        """Check that an actor responds promptly after an overload in which half the clients cancel."""
         world, key = self._world, self._clients.key()
         operations = [
             self._clients.ask(
@@ -114,5 +114,5 @@ class Calm:
         [one] = after = [self._clients.ask(self._members[0], "read", key=key, timeout=1.0)]
         self._end(after)
         if isinstance(one.outcome, Exception):
-            raise Broken(f"after a storm, {one} fails")
+            raise InvariantViolation(f"after a storm, {one} fails")
         world.run(world.now + 1.0)

@@ -1,18 +1,18 @@
-"""Where actors keep their state: a machine that never fails, and refuses whoever has been replaced."""
+"""The actors' simulated database, which never fails and rejects stale fencing tokens."""
 
 from __future__ import annotations
 
 import anyio
 
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Database"]
 
 
 class Database:
-    """A row has the entries of an actor, and the fence under which they were written; a smaller one writes no more.
+    """Stores each actor's entries with a fencing token, and rejects writes with a lower one.
 
-    What is on its way to it arrives, whatever becomes of the process that has sent it.
+    A request in flight arrives even if its sender crashes.
     """
 
     def __init__(self, world, kept):
@@ -29,7 +29,7 @@ class Database:
         return await self._ask(lambda: self.rows.get(reference, (0, ()))[1])
 
     async def save(self, reference, fence, entries, writer):
-        """Replace the entries of an actor; return whether the fence still counts."""
+        """Replace an actor's entries; return whether the fencing token was accepted."""
         return await self._ask(lambda: self._save(reference, fence, entries, writer))
 
     async def _ask(self, act):
@@ -54,7 +54,7 @@ class Database:
 
     def _save(self, reference, fence, entries, writer):
         if self._writers.setdefault((reference, fence), writer) is not writer:
-            self._world.broke(Broken(f"two activations of {reference} write under the fence {fence}"))
+            self._world.broke(InvariantViolation(f"two activations of {reference} write under the fence {fence}"))
         if fence < self.rows.get(reference, (0, ()))[0]:
             self.refused += 1
             return False

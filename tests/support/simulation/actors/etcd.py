@@ -1,4 +1,4 @@
-"""The double of etcd as a machine of its own: it may be down or stand still, and has a clock of its own."""
+"""The fake etcd on a simulated host, which can crash or pause and has its own clock."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["Etcd"]
 
 
 class Etcd:
-    """One member. What it has said is on its disk; a life that begins gives every lease its whole time again."""
+    """A single member with durable state. A restart resets every lease to its full TTL."""
 
     addresses = ("etcd:1", "etcd:2")
     """Two ways to the same: what is stuck in one may arrive after what came by the other."""
@@ -21,7 +21,6 @@ class Etcd:
         self.store = EtcdStore()
 
     def boot(self):
-        """Start the process."""
         self.host.boot(self._live)
 
     async def _live(self):

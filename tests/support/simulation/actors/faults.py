@@ -1,15 +1,15 @@
-"""Bad luck that knows what a lease is: who is cut off from etcd, who stands still for too long, who leaves."""
+"""Faults aimed at leases: partitions from etcd, long pauses and shutdowns."""
 
 from __future__ import annotations
 
 from support.simulation.actors.variant import DRIFT
 from support.simulation.faults import Faults
 
-__all__ = ["Troubles"]
+__all__ = ["ActorFaults"]
 
 
-class Troubles(Faults):
-    """``spans`` are shares of a lease: a trouble ends before it is over, a little later, or long after."""
+class ActorFaults(Faults):
+    """Fault injector. ``spans`` are fault durations in lease TTLs: shorter, slightly longer and much longer."""
 
     spans = (0.3, 0.8, 1.0, 1.3, 2.5)
 
@@ -54,20 +54,20 @@ class Troubles(Faults):
     # --- machines --------------------------------------------------------------------------------
 
     def stop(self):
-        """Let a node leave in good order; it comes back."""
+        """Shut a node down gracefully; it restarts later."""
         member = self._member()
         if member.runs:
             self.world.say(f"{member.host.name} leaves")
             member.host.call(member.stop.set)
 
     def stand_still(self):
-        """Let a process stand still, perhaps for longer than its lease, and perhaps in the midst of something."""
+        """Pause a process, possibly beyond its lease and possibly during an operation."""
         member = self._owner()
         self._stopped[member.host] = self._random.choice([1, 2, 3, 5, 8, 13]), self._span()
         self._crowd(member)
 
     def look(self, host):
-        """Take notice that the event loop of a host has had a turn."""
+        """Handle the end of an event loop iteration on a host."""
         if host not in self._stopped:
             return
         turns, seconds = self._stopped[host]
@@ -75,32 +75,32 @@ class Troubles(Faults):
             self._stopped[host] = turns - 1, seconds
             return
         del self._stopped[host]
-        self.world.say(f"{host.name} stands still for {seconds:.3f} s")
+        self.world.say(f"{host.name} is paused for {seconds:.3f} s")
         host.pause(seconds)
 
     def lose_etcd(self):
-        """Let etcd be away, and come back with all its leases."""
+        """Make etcd temporarily unavailable. Its leases survive."""
         host, seconds = self._cluster.etcd.host, self._span()
         if host.up:
-            self.world.say(f"etcd is away for {seconds:.3f} s")
+            self.world.say(f"etcd is down for {seconds:.3f} s")
             self._random.choice([host.kill, host.crash])()
             self.world.after(seconds, self.revive, host)
 
     def drift(self):
-        """Let a monotonic clock run faster or slower, as far as clocks do."""
+        """Change the rate of a monotonic clock slightly."""
         self._host().clock.drift(self.world.now, self._random.choice([1 - DRIFT, 1 + DRIFT]))
 
     # --- ways ------------------------------------------------------------------------------------
 
     def cut_from_etcd(self):
-        """Cut a node off from etcd alone, both ways or one."""
+        """Partition a node from etcd only, in one or both directions."""
         member = self._owner()
         name = member.host.name
         self._cut(self._random.choice([{(name, "etcd"), ("etcd", name)}, {(name, "etcd")}, {("etcd", name)}]))
         self._crowd(member)
 
     def fade_from_etcd(self):
-        """Let the answers of etcd come late to a node, and then not at all."""
+        """Delay etcd's responses to a node, then drop them."""
         member, seconds = self._owner(), self._random.choice([0.35, 1.0])
         name, lease = member.host.name, self._cluster.variant.etcd.lease
         self._cut({("etcd", name)}, seconds)
@@ -109,7 +109,7 @@ class Troubles(Faults):
         self._crowd(member)
 
     def cut_from_others(self):
-        """Cut a node off from all others, and not from etcd, both ways or one."""
+        """Partition a node from its peers but not from etcd, in one or both directions."""
         name = self._member().host.name
         there = {(name, other) for other in self._cluster.members if other != name}
         back = {(other, name) for name, other in there}
@@ -117,7 +117,7 @@ class Troubles(Faults):
 
     def _cut(self, ways, seconds=None):
         seconds = self._span() if seconds is None else seconds
-        self.world.say(f"nothing passes by {sorted(ways)} for {seconds:.3f} s")
+        self.world.say(f"links {sorted(ways)} are cut for {seconds:.3f} s")
         self.world.network.cut |= ways
         self.world.after(seconds, self._mend, ways)
 
@@ -125,7 +125,7 @@ class Troubles(Faults):
         self.world.network.cut -= ways
 
     def reset(self):
-        """Let connections break."""
+        """Reset connections."""
         streams = self.world.network.streams
         for stream in self._random.sample(streams, len(streams) // 3):
             stream.reset()
@@ -133,7 +133,7 @@ class Troubles(Faults):
     # --- actors ----------------------------------------------------------------------------------
 
     def _crowd(self, member):
-        """Have everybody ask one actor of a node around the time when its lease ends: then it moves, if it may."""
+        """Invoke one of a node's actors from all nodes around lease expiry, to provoke a takeover."""
         active = member.node.actors.active if member.runs else ()
         if active:
             key, lease = str(self._random.choice(active).key), self._cluster.variant.etcd.lease
@@ -141,13 +141,13 @@ class Troubles(Faults):
                 self.world.after((0.6 + 0.02 * number) * lease, self._cluster.clients.ask_somewhere, "write", key, 0.05)
 
     def deactivate(self):
-        """Let some actors go."""
+        """Deactivate some actors."""
         member = self._member()
         if member.runs:
             for reference in member.node.actors.active[::2]:
                 member.host.call(member.node.actors.deactivate, reference)
 
     def compact(self):
-        """Let etcd forget its history."""
+        """Compact etcd's history."""
         store = self._cluster.etcd.store
         store.compact(store.revision)

@@ -1,11 +1,11 @@
-"""What is known of all activations and turns, in the order of true time, and what must hold of them."""
+"""The global history of activations and turns, and its safety invariants."""
 
 from __future__ import annotations
 
 from contextlib import contextmanager
 
 from orbit_net.messaging import current_invocation
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Ledger"]
 
@@ -15,10 +15,10 @@ _LATE = 0.1
 
 
 class Ledger:
-    """Each turn and each hook of an actor begins and ends here.
+    """Records the start and end of each actor turn and lifecycle hook.
 
-    A process that stands still is the one thing that may have a turn while the next activation begins: it cannot know,
-    and does nothing until it looks at the clock.
+    Only a paused process may have a turn open when the next activation starts: it cannot detect the expiry of its lease
+    until it resumes and reads the clock.
     """
 
     def __init__(self, cluster):
@@ -36,7 +36,7 @@ class Ledger:
         self.turns = self.activations = 0
 
     def _broken(self, text):
-        self._world.broke(Broken(text))
+        self._world.broke(InvariantViolation(text))
 
     # --- turns -----------------------------------------------------------------------------------
 
@@ -62,13 +62,13 @@ class Ledger:
 
     @contextmanager
     def hook(self, account, member, *, begins):
-        """An activation begins, or ends."""
+        """Record an activation or deactivation hook."""
         reference, fence = account.reference, self.fence_of(account)
         if begins:
             self.activations += 1
             before = self._fences.get(reference, 0)
             if fence <= before:
-                self._broken(f"{reference} begins under {fence} on {member.host.name}, and was under {before} before")
+                self._broken(f"{reference} is activated with fence {fence} on {member.host.name}, after fence {before}")
             self._fences[reference] = fence
         name = "on_activate" if begins else "on_deactivate"
         with self._alone(reference, member.host, begins=begins), self._turn(reference, fence, member, name):
@@ -76,16 +76,16 @@ class Ledger:
 
     @contextmanager
     def turn(self, account, member, number, *, again=False):
-        """A method runs for a client's operation; ``again`` tells that it may do so twice."""
+        """Record a turn for a client operation. ``again`` allows it to run twice."""
         self.turns += 1
         if number in self._begun and not again:
             self._broken(f"the operation {number} runs twice")
         if number in self._denied:
-            self._broken(f"the operation {number} runs, and its client was told that it does not")
+            self._broken(f"operation {number} ran, but was reported as not executed")
         self._begun.add(number)
         operation = self._cluster.clients.operations.get(number)
         if self._cluster.calm and operation is not None and self._world.now > operation.ends + _LATE:
-            self._broken(f"{operation} begins at {self._world.now:.3f}, when its client has gone")
+            self._broken(f"{operation} starts at {self._world.now:.3f}, after its client stopped waiting")
         with self._turn(account.reference, self.fence_of(account), member, number):
             yield
 
@@ -94,7 +94,9 @@ class Ledger:
         now, running = self._world.now, self._running.setdefault(reference, [])
         self._world.say(f"{member.host.name}: {reference} {what} under {fence}")
         if fence != self._fences.get(reference):
-            self._broken(f"{what} of {reference} begins under {fence}, and {self._fences.get(reference)} lives")
+            self._broken(
+                f"{what} of {reference} starts with fence {fence}, superseded by {self._fences.get(reference)}"
+            )
         for other, host, its in running:
             if host.now <= now and (its == fence or self._cluster.variant.actors.cancel_lost):
                 self._broken(f"{what} of {reference} on {member.host.name} begins during {other} on {host.name}")
@@ -109,25 +111,25 @@ class Ledger:
     # --- what clients are told -------------------------------------------------------------------
 
     def deny(self, number):
-        """Somebody is told that an operation was not carried out."""
+        """Record that an operation was reported as not executed."""
         self._denied.add(number)
         if number in self._begun:
-            self._broken(f"the client of the operation {number} is told that it was not carried out, and it was")
+            self._broken(f"operation {number} ran, but was reported as not executed")
 
     def tell(self, number):
-        """Somebody is told the value of an operation."""
+        """Check a result returned to a client."""
         if not self._timely[number]:
-            self._broken(f"the client of the operation {number} has a value from an activation that was replaced")
+            self._broken(f"operation {number} returned a value from a stale activation")
 
     def acknowledge(self, reference, number, place):
-        """Somebody is told that a number is written, and where."""
+        """Record an acknowledged write and its position."""
         self.kept.setdefault(reference, set()).add(number)
         entries = self._cluster.database.rows.get(reference, (0, ()))[1]
         if entries[place - 1 : place] != (number,):
-            self._broken(f"the operation {number} is written, says {reference}, and its place {place} is {entries}")
+            self._broken(f"{reference} acknowledged operation {number} at index {place}, but has {entries}")
 
     def check_kept(self, reference, entries):
-        """What was acknowledged is there."""
+        """Check that no acknowledged write is lost."""
         lost = self.kept.get(reference, set()).difference(entries)
         if lost:
-            self._broken(f"{reference} has lost {sorted(lost)}, of which clients were told that they are written")
+            self._broken(f"{reference} lost the acknowledged writes {sorted(lost)}")

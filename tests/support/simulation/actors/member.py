@@ -1,4 +1,4 @@
-"""One node of actors on a host, through all its lives."""
+"""A simulated actor node, across restarts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["Member"]
 
 
 class Member:
-    """``node`` is that of the present life, or of the last. One that does not ``host`` only asks."""
+    """A cluster member. ``node`` is its latest incarnation; without ``host`` it is client-only."""
 
     types = ("Account",)
 
@@ -28,17 +28,16 @@ class Member:
         self.host = host
         self.node = None
         self.stop = None
-        """Set it for an end in good order."""
+        """Set it for an end gracefully."""
         self.info = NodeInfo(NodeId(host.name), host.name, 1, NodeCapabilities(self.types if hosts else ()))
         self._open = False
 
     @property
     def runs(self):
-        """Whether somebody can ask by it."""
+        """Whether the node accepts invocations."""
         return self.host.up and self._open
 
     def boot(self):
-        """Start the process."""
         self._open = False
         self.host.boot(self._live)
 

@@ -1,4 +1,4 @@
-"""Simulates seed after seed, and says how to repeat the one that breaks."""
+"""Run the actor simulation over a range of seeds, and print how to reproduce a failure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from functools import partial
 
 from support.simulation.actors.cluster import Cluster
 from support.simulation.actors.durable.cluster import DurableCluster
-from support.simulation.runs import command, retold, run_seeds
+from support.simulation.runs import annotate_failure, command, run_seeds
 
 __all__ = ["main", "run", "simulate"]
 
@@ -20,9 +20,12 @@ _DURABLE = (
 
 
 def simulate(seed, seconds=SECONDS, *, static=False, durable=False):
-    """Run one cluster and return it; raises what breaks, with the end of the story and how to repeat it."""
+    """Simulate one seed and return the cluster. Exceptions carry the trace and a replay command."""
     kind = DurableCluster if durable else Cluster
-    with kind(seed, static=static) as cluster, retold(cluster.world, f"replay: make sim-actors SEED={seed} RUNS=1"):
+    with (
+        kind(seed, static=static) as cluster,
+        annotate_failure(cluster.world, f"replay: make sim-actors SEED={seed} RUNS=1"),
+    ):
         cluster.run(seconds)
         return cluster
 
@@ -51,6 +54,6 @@ def run(seed, runs, say=print):
 
 
 def main(arguments=None):
-    """Return 0, or 1 when something did not hold."""
-    meaning = f"clusters, with {SECONDS:g} s of bad luck each"
-    return command(run, "Simulate nodes of actors in bad conditions.", "runs", 15, meaning, arguments)
+    """Return the exit status: 1 if an invariant was violated, else 0."""
+    meaning = f"number of clusters, each with {SECONDS:g} s of faults"
+    return command(run, "Simulate actor nodes with fault injection.", "runs", 15, meaning, arguments)

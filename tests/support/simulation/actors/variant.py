@@ -1,4 +1,4 @@
-"""What kind of cluster a seed makes, and what kind of bad luck."""
+"""The cluster and fault parameters of the actor simulation, derived from a seed."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ _LINKS = LinkSettings(timeout=10.0, backoff=BackoffPolicy(initial=0.05, maximum=
 
 @dataclass(frozen=True)
 class Variant:
-    """``trouble`` is the time between two faults on average, in leases.
+    """Parameters of a run. ``trouble`` is the mean time between faults, in lease TTLs.
 
-    The clock of etcd goes faster by ``drift``, and those of the nodes slower: so a lease ends early. With ``static``
-    there is no etcd: the nodes share a list, and the lease is only the unit of time for faults.
+    etcd's clock runs fast by ``drift`` and the nodes' clocks run slow, so leases expire early. With ``static`` the
+    nodes use a static directory, and the TTL is only the time unit for faults.
     """
 
     nodes: int = 3
@@ -40,7 +40,7 @@ class Variant:
 
     @classmethod
     def of(cls, random, *, static=False):
-        """Draw one."""
+        """Generate a random variant."""
         idle = random.choice([0.5, 4.0, 300.0])
         return cls(
             static=static,

@@ -1,1 +1,1 @@
-"""Clusters of Raft in the simulated world, and all that must hold of them."""
+"""Simulation of Raft clusters, and its invariants."""

@@ -1,4 +1,4 @@
-"""Bugs to be planted in Raft: what the simulation has to see."""
+"""Bugs to inject into Raft, which the simulation must detect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A storage between two fires: it knows what was acknowledged, and compares it with what is read back."""
+"""A Raft storage wrapper that checks recovered data against acknowledged writes."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from orbit_net.raft import HardState, Snapshot
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
-__all__ = ["Witness"]
+__all__ = ["CheckedStorage"]
 
 
-class Witness:
-    """The storage of one host through all its lives; :meth:`open` gives it the one of the next.
+class CheckedStorage:
+    """Tracks a host's durable state across restarts; :meth:`open` wraps each new storage.
 
-    ``state``, ``kept`` (a snapshot) and ``entries`` (terms by index) are what is durable for certain. An operation
-    counts when the thread that does it has ended; of one under way any first part may be found by the next life.
+    ``state``, ``kept`` (a snapshot) and ``entries`` (terms by index) are known to be durable. An operation is durable
+    when its thread finishes; recovery may find any prefix of one in progress.
     """
 
     blocking = True
@@ -32,7 +32,7 @@ class Witness:
         self.forget()
 
     def forget(self):
-        """Nothing is durable here."""
+        """Reset the expected state to empty."""
         self._under_way = []  # (when it is done, what)
         self.state = HardState()
         self.kept = _whole(Snapshot())
@@ -40,7 +40,7 @@ class Witness:
         self._last = 0
 
     def open(self, storage):
-        """Stand before another storage of the same directory."""
+        """Wrap the instance that a restarted node has opened."""
         self._settle()
         self._storage, self._life = storage, self._host.lives
         return self
@@ -53,7 +53,7 @@ class Witness:
         return self._storage.snapshot
 
     def load(self):
-        """Load, and compare."""
+        """Load the stored data and check it against the expected state."""
         found = self._storage.load()
         nothing = not (found.entries or found.snapshot.membership.members)
         self.anew = not found.empty and (self.anew or (self.lost and nothing))
@@ -71,29 +71,28 @@ class Witness:
         return found
 
     def persist(self, hard_state, snapshot, entries):
-        """Persist, and remember it."""
+        """Write, and update the expected state."""
         snapshot = snapshot and _whole(snapshot)
         with self._operation(hard_state, snapshot, entries):
             self._storage.persist(hard_state, snapshot, entries)
 
     def compact(self, snapshot, first, **options):
-        """Compact. What is before the snapshot may be forgotten, and nothing behind it."""
+        """Compact the log. Only entries covered by the snapshot may be discarded."""
         snapshot = _whole(snapshot)
         with self._operation(None, snapshot, None):
             self._storage.compact(snapshot, first, **options)
 
     def close(self):
-        """Close."""
         self._storage.close()
 
     def __repr__(self):
-        return f"<Witness of {self._storage!r}>"
+        return f"<CheckedStorage of {self._storage!r}>"
 
     # --- what is known ---------------------------------------------------------------------------
 
     @contextmanager
     def _operation(self, *operation):
-        """Remember an operation; one that fails is never done, and may have done anything."""
+        """Track an operation. A failed one stays pending, because its effect is unknown."""
         under_way = [math.inf, operation]
         self._under_way.append(under_way)
         yield
@@ -131,12 +130,12 @@ class Witness:
         return max(self.kept.index, self._last)
 
     def promised(self, term, vote=None):
-        """Whether the node will know, after any crash, that it is in ``term``, and that it has voted for ``vote``."""
+        """Return whether ``term`` and ``vote`` would survive a crash."""
         self._settle()
         return self.state.term > term or (self.state.term == term and vote in (None, self.state.vote))
 
     def _compare(self, found):
-        """What was acknowledged is there, and nothing else but a part of what was under way."""
+        """Check that recovery found all acknowledged writes, plus at most a part of the pending ones."""
         possible = [(self.state, self.kept, dict(self.entries))]
         for _, (hard_state, snapshot, entries) in self._under_way:
             for part in (
@@ -154,7 +153,7 @@ class Witness:
                 and _same(terms, entries, snapshot.index)
             ):
                 return
-        raise Broken(
+        raise InvariantViolation(
             f"{self._host.name} has stored {possible[0]} and reads back {found.hard_state}, {found.snapshot}, {terms}"
         )
 
@@ -164,6 +163,6 @@ def _whole(snapshot):
 
 
 def _same(found, known, index):
-    """Whether two logs are the same behind the snapshot; before it more or less may be kept."""
+    """Return whether two logs match after the snapshot index."""
     behind = [{place: term for place, term in log.items() if place > index} for log in (found, known)]
     return behind[0] == behind[1]

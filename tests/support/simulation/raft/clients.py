@@ -1,12 +1,12 @@
-"""Those who use a cluster, and remember what they were told."""
+"""Simulated Raft clients that record a history of operations."""
 
 from __future__ import annotations
 
 from orbit_net.errors import NotLeader, ProposalDropped, RaftError, StorageError
 from orbit_net.raft import UserCommand
-from support.simulation.broken import Broken
 from support.simulation.linearizability import Operation, is_linearizable
 from support.simulation.raft.registers import Refused
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Clients"]
 
@@ -18,9 +18,9 @@ _SILENT, _SILENCE = 0.02, 4.0
 
 
 class Clients:
-    """One operation every ``every`` seconds on average, until :meth:`end`. Most know the leader.
+    """Issues an operation every ``every`` seconds on average, mostly to the leader, until :meth:`end`.
 
-    Now and then nobody asks anything for a while: then all logs become the same, and everybody could be elected.
+    Occasional idle periods let the logs converge, so that any node can win an election.
     """
 
     def __init__(self, cluster, every):
@@ -41,7 +41,7 @@ class Clients:
             self._world.after(pause + self._random.expovariate(1 / self._every), self._ask)
 
     def end(self):
-        """Ask no more."""
+        """Stop issuing operations."""
         self._over = True
 
     def _ask(self):
@@ -56,7 +56,7 @@ class Clients:
             )
 
     def ask(self, member, kind):
-        """Begin an operation; return its record."""
+        """Start an operation and return its record."""
         self._number += 1
         key = f"{int(self._world.now // _WINDOW)}.{self._random.randrange(2)}"
         argument = self._number
@@ -73,7 +73,7 @@ class Clients:
         self._open[operation.number] = member.host.name
         try:
             await task(member, operation, timeout)
-        except Broken as error:
+        except InvariantViolation as error:
             self._world.broke(error)
         except (RaftError, StorageError):
             pass  # unknown, or the node has stopped: it may be applied or not
@@ -95,12 +95,14 @@ class Clients:
         except Refused as error:
             member.look()
             if error.args != (number,) or number not in ledger.places:
-                raise Broken(f"{member.name} tells the command {number} of the failure of {error.args}") from error
+                raise InvariantViolation(
+                    f"{member.name} failed command {number} with the error of {error.args}"
+                ) from error
             return
         member.look()  # the driver may have taken its turn in this one of the event loop
         if ledger.places.get(number) != applied.index or operation.kind == "fail":
-            raise Broken(
-                f"{member.name} tells the command {number} that it is applied at {applied}: {ledger.places.get(number)}"
+            raise InvariantViolation(
+                f"{member.name} reported command {number} applied at {applied}, expected {ledger.places.get(number)}"
             )
         self._answer(member, operation, applied.result)
 
@@ -112,9 +114,9 @@ class Clients:
             return
         member.look()
         if index < known:
-            raise Broken(f"{member.name} has confirmed a read of {index}, when {known} was committed")
+            raise InvariantViolation(f"{member.name} has confirmed a read of {index}, when {known} was committed")
         if member.machine.digest not in self._cluster.ledger.states[index : member.core.log.applied + 1]:
-            raise Broken(f"{member.name} has confirmed a read of {index}, and its state is older")
+            raise InvariantViolation(f"{member.name} has confirmed a read of {index}, and its state is older")
         self._answer(member, operation, member.machine.values.get(operation.key))
         self.history.setdefault(operation.key, []).append(operation)
 
@@ -123,14 +125,14 @@ class Clients:
         self.answered += 1
 
     def waiting(self, host):
-        """Whether somebody waits for an answer of a host."""
+        """Return whether a request to the host is pending."""
         return host.name in self._open.values()
 
     def check(self, hosts):
-        """Everybody on ``hosts`` has had an answer, also who would wait for ever; all are those of one register."""
+        """Check that all requests to ``hosts`` have completed and that the history is linearizable."""
         for host in hosts:
             if self.waiting(host):
-                raise Broken(f"on {host.name} somebody waits for an answer that can be known: {self._open}")
+                raise InvariantViolation(f"requests on {host.name} are stuck: {self._open}")
         for key, operations in self.history.items():
             if not is_linearizable([operation for operation in operations if operation.kind != "refused"]):
-                raise Broken(f"the history of {key} is not linearizable: {operations}")
+                raise InvariantViolation(f"the history of {key} is not linearizable: {operations}")

@@ -1,4 +1,4 @@
-"""A cluster of Raft in a world of bad luck."""
+"""A simulated Raft cluster with clients and fault injection."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from random import Random
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, Membership
-from support.simulation.broken import Broken
 from support.simulation.faults import Faults
 from support.simulation.raft.clients import Clients
-from support.simulation.raft.faults import Troubles
+from support.simulation.raft.faults import RaftFaults
 from support.simulation.raft.ledger import Ledger
 from support.simulation.raft.member import Member
 from support.simulation.raft.variant import Variant
+from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
 
 __all__ = ["Cluster"]
@@ -28,7 +28,7 @@ _BUSY = 2_000
 
 
 class Cluster:
-    """The nodes, their clients and their faults; a context manager, as its world is."""
+    """A context manager for the nodes, clients and fault injector of one run."""
 
     def __init__(self, seed, variant=None):
         self.world = world = World(seed, watch=self._look)
@@ -44,7 +44,7 @@ class Cluster:
             self.members[node.key].boot()
         self.clients = Clients(self, 0.15)
         self.faults = Faults(world, variant.trouble, self.boot)
-        troubles = Troubles(self)
+        troubles = RaftFaults(self)
         self.faults.kinds = [getattr(troubles, kind, None) or getattr(self.faults, kind) for kind in variant.kinds]
 
     def __enter__(self):
@@ -54,22 +54,21 @@ class Cluster:
         self.world.__exit__()
 
     def run(self, turns):
-        """Let things happen for so many turns of event loops, then let them calm down; raises :class:`Broken`."""
+        """Inject faults for a number of loop iterations, then check convergence. Raises :class:`InvariantViolation`."""
         world = self.world
         world.run(turns=turns)
         self.faults.end()
         until = world.now + _CALM
         world.run(until, turns=_CALM * _BUSY)
         if world.now < until:
-            raise Broken(f"{_CALM * _BUSY:g} turns were not enough for {_CALM:g} calm seconds")
+            raise InvariantViolation(f"livelock: over {_CALM * _BUSY:g} iterations in {_CALM:g} s without faults")
         self.clients.end()
         world.run(world.now + _QUIET)
         core = self.variant.config.core
         # Without either, a node that was removed while it was cut off deposes every leader (thesis §4.2.3).
-        self.clients.check(self._calm_hosts() if core.pre_vote or core.check_quorum else [])
+        self.clients.check(self._converged_hosts() if core.pre_vote or core.check_quorum else [])
 
     def member(self, host, founders):
-        """Return what is to run on a host."""
         return Member(self, host, founders)
 
     # --- what members ask ------------------------------------------------------------------------
@@ -79,7 +78,7 @@ class Cluster:
         self.members[host.name].boot()
 
     def storage(self, host):
-        """Return the storage for the next life of a node."""
+        """Return the storage for a node's next incarnation."""
         return DurableStorage(
             Path("/raft"),
             files=host.disk,
@@ -88,12 +87,12 @@ class Cluster:
         )
 
     def leader(self):
-        """Return a member that takes itself for the leader, or None."""
+        """Return a member in the leader role, or None."""
         leaders = [member for member in self.members.values() if member.leads]
         return self.world.random.choice(leaders) if leaders else None
 
     def ended(self, member, error):
-        """A node has left its block. Only a disk that fails may make it do so."""
+        """Handle a node's exit. Only a disk fault may make it fail."""
         disk = member.host.disk
         if error is not None and not (isinstance(error, StorageError) and disk.failures):
             self.world.broke(error)
@@ -114,22 +113,22 @@ class Cluster:
         self.ledger.durable({member.name for member in holders})
         for member in members:
             if member.leads:
-                member.observer.look_for_committed()
+                member.observer.check_leader_completeness()
 
-    def _calm_hosts(self):
-        """After the last fault one of the members leads, and all have the same; return their hosts.
+    def _converged_hosts(self):
+        """Check that the members have converged under one leader, and return their hosts.
 
-        Others may still wait: nobody tells a node that was removed while it was cut off.
+        Other hosts may have pending requests: a node removed during a partition is never notified.
         """
         leaders = [member for member in self.members.values() if member.leads]
         if len(leaders) != 1:
-            raise Broken(f"after {_CALM:g} calm seconds these lead: {leaders}")
+            raise InvariantViolation(f"leaders after {_CALM:g} s without faults: {leaders}")
         core = leaders[0].core
         membership = core.log.membership
         if membership.joint or leaders[0].name not in membership.voters:
-            raise Broken(f"after {_CALM:g} calm seconds {core!r} leads {membership}")
+            raise InvariantViolation(f"after {_CALM:g} s without faults, {core!r} is the leader of {membership}")
         members = [member for member in self.members.values() if member.name in membership.members]
         for member in members:
             if member.core.log.commit != core.log.commit:
-                raise Broken(f"after {_QUIET:g} quiet seconds {member.core!r} has not what {core!r} has")
+                raise InvariantViolation(f"after {_QUIET:g} idle seconds, {member.core!r} differs from {core!r}")
         return [member.host for member in members]

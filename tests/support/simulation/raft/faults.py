@@ -1,4 +1,4 @@
-"""Bad luck that knows what a cluster is: who leads it, and who belongs to it."""
+"""Faults aimed at Raft's leadership, membership and storage."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from pathlib import Path
 from orbit_net.errors import OrbitError, ProposalDropped
 from orbit_net.raft import HeartBeat, Membership, encode_command
 
-__all__ = ["Troubles"]
+__all__ = ["RaftFaults"]
 
 
-class Troubles:
-    """Its methods are kinds of trouble for :class:`~support.simulation.faults.Faults`."""
+class RaftFaults:
+    """Raft-specific fault kinds for :class:`~support.simulation.faults.Faults`."""
 
     def __init__(self, cluster):
         self._cluster = cluster
@@ -21,19 +21,19 @@ class Troubles:
         return self._random.choice(list(self._cluster.members.values()))
 
     def twice(self):
-        """Let two things happen at nearly the same time."""
+        """Inject two faults in quick succession."""
         for _ in range(2):
             self._cluster.world.after(self._random.random() * 0.2, self._cluster.faults.strike)
 
     # --- leaders ---------------------------------------------------------------------------------
 
     def cut_leader(self):
-        """Leave a leader with less than a majority, or let it hear nobody, and the others elect another; return it."""
+        """Partition a leader into a minority or drop its inbound traffic, forcing an election. Return it."""
         leader, world = self._cluster.leader(), self._cluster.world
         if leader is None:
             return None
         if self._random.random() < 0.3:
-            world.say(f"the leader hears nobody: {leader.host.name}")
+            world.say(f"the leader's inbound traffic is dropped: {leader.host.name}")
             world.network.deafen(leader.host.name)
             return leader
         others = [name for name in self._cluster.members if name != leader.host.name]
@@ -43,26 +43,25 @@ class Troubles:
         return leader
 
     def pause_leader(self):
-        """Let a leader stand still."""
         leader = self._cluster.leader()
         if leader is not None:
             self._cluster.faults.pause(leader.host)
 
     def freeze_leader(self):
-        """Let a leader stand still and hear nothing, so that it wakes up in the belief that it leads."""
+        """Pause a leader and drop its inbound traffic, so that it resumes as a stale leader."""
         leader = self.cut_leader()
         if leader is not None:
             self._cluster.faults.pause(leader.host)
 
     def stop(self):
-        """Let a node end in good order."""
+        """Shut a node down gracefully."""
         member = self._member()
         if member.core is not None:
             self._cluster.world.say(f"{member.host.name} stops")
             member.host.call(member.stop.set)
 
     def lose_packets(self):
-        """Tell the leader that somebody is not to be reached, which may be wrong."""
+        """Report a peer to the leader as unreachable, possibly falsely."""
         leader, member = self._cluster.leader(), self._member()
         if leader is not None:
             leader.host.call(leader.consensus.unreachable, member.name)
@@ -70,10 +69,10 @@ class Troubles:
     # --- disks -----------------------------------------------------------------------------------
 
     def lose_disk(self, member=None):
-        """Crash a node, and lose its disk, a file, or a bit, if that can be spared.
+        """Crash a node and destroy its disk, a file or a bit, if the cluster can tolerate that.
 
-        What one voter has lost is made good before the next one loses it. And a cluster is new while a majority of its
-        first members may have an empty log: nobody can tell then.
+        One voter must recover before the next loses data. A majority of the initial members must not have empty logs,
+        because that is indistinguishable from a new cluster.
         """
         members, ledger = self._cluster.members.values(), self._cluster.ledger
         membership = ledger.force(ledger.highest, ledger.committed[-1])
@@ -103,7 +102,7 @@ class Troubles:
     # --- members ---------------------------------------------------------------------------------
 
     def _ask(self, say, method, *arguments):
-        """Have the leader do something, whatever comes of it."""
+        """Run an operation on the leader and ignore its outcome."""
         leader = self._cluster.leader()
         if leader is None:
             return
@@ -137,7 +136,7 @@ class Troubles:
         self._ask(f"removed {member.host.name}", remove)
 
     def many(self):
-        """Change several at once, which takes a joint change."""
+        """Change several members through joint consensus."""
         members = self._cluster.members.values()
         voters = {member.name for member in members if self._random.random() < 0.6}
         learners = {member.name for member in members if self._random.random() < 0.3} - voters
@@ -148,7 +147,7 @@ class Troubles:
         self._change(voters, learners)
 
     def estrange(self):
-        """Cut a node off, and replace the others meanwhile: it knows nobody of those who lead it when it is back."""
+        """Partition a node and replace all other members, so that it rejoins under an unknown leader."""
         leader, member = self._cluster.leader(), self._member()
         if leader is None or leader is member:
             return
@@ -162,7 +161,6 @@ class Troubles:
             self._change({member.name, *self._random.sample(others, 2)}, set())
 
     def _change(self, voters, learners):
-        """Have the leader change the members."""
         members = self._cluster.members.values()
         target = Membership.of(voters, learners, {member.name: member.host.name for member in members})
 
@@ -178,16 +176,16 @@ class Troubles:
         self._ask(f"changed to {sorted(voters)}, learners {sorted(learners)}", ask)
 
     def transfer(self):
-        """Hand leadership over, to whoever it is."""
+        """Transfer leadership to a random node."""
         member = self._member()
 
         async def transfer(leader):
             await leader.consensus.transfer_leadership(member.id)
 
-        self._ask(f"handed over to {member.host.name}", transfer)
+        self._ask(f"leadership transferred to {member.host.name}", transfer)
 
     def depose(self):
-        """Hand leadership over, and let the one that had it hear nobody from about then on: it may believe it leads."""
+        """Transfer leadership and drop the old leader's inbound traffic, which may leave it stale."""
         leader, world = self._cluster.leader(), self._cluster.world
         if leader is not None:
             self.transfer()

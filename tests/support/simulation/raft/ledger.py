@@ -1,25 +1,25 @@
-"""What is known of all nodes of a cluster since its beginning, and what must hold of it (Raft, figure 3)."""
+"""The global history of a Raft cluster, and its safety properties (Raft paper, figure 3)."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from orbit_net.raft import Membership, decode_command
-from support.simulation.broken import Broken
 from support.simulation.raft.registers import digest
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Ledger", "is_majority"]
 
 
 def is_majority(membership, names):
-    """Whether these nodes can decide; counted here once more, so that a mistake of the core is no mistake here."""
+    """Return whether the nodes form a quorum. Deliberately independent of the core's implementation."""
     halves = [membership.voters, membership.outgoing] if membership.joint else [membership.voters]
     return all(2 * len(half & names) > len(half) for half in halves)
 
 
 @dataclass(frozen=True)
 class _Known:
-    """An entry as its first owner had it. ``force`` is the membership that is in force from it on."""
+    """An entry as first observed. ``force`` is the membership in effect from that entry on."""
 
     before: int | None
     command: bytes
@@ -28,7 +28,7 @@ class _Known:
 
 
 class Ledger:
-    """Entries, commits, votes and leaders. Each method compares something new with all that is known."""
+    """The history of entries, commits, votes and leaders. Each method checks a new event against it."""
 
     def __init__(self, membership):
         self.entries = {(0, 0): _Known(None, b"", None, membership)}
@@ -57,9 +57,9 @@ class Ledger:
     # --- logs ------------------------------------------------------------------------------------
 
     def append(self, name, before, entry):
-        """Log matching: an entry is known by index and term, and what is before it is the same everywhere.
+        """Check Log Matching: index and term identify an entry and all entries before it.
 
-        By induction it is enough to compare the entry, and the term before it, with those of its first owner.
+        By induction, it suffices to compare the entry and the preceding term with their first observation.
         """
         known = self.entries.get((entry.index, entry.term))
         if known is None:
@@ -69,15 +69,17 @@ class Ledger:
             if entry.membership is not None:
                 self.changes.append((entry.index, entry.membership))
         if (known.before, known.command, known.membership) != (before, entry.command, entry.membership):
-            raise Broken(f"log matching: {name} has {entry} after term {before}, another had {known}")
+            raise InvariantViolation(f"log matching: {name} has {entry} after term {before}, another had {known}")
         if entry.term < before:
-            raise Broken(f"log matching: terms fall at {entry} of {name}")
+            raise InvariantViolation(f"log matching: terms fall at {entry} of {name}")
 
     def commit(self, name, entry):
-        """State-machine safety: all commit the same."""
+        """Check State Machine Safety: all nodes commit the same entry at an index."""
         if entry.index <= self.highest:
             if self.committed[entry.index] != entry.term:
-                raise Broken(f"state-machine safety: {name} commits {entry}, another had {self.committed[entry.index]}")
+                raise InvariantViolation(
+                    f"state-machine safety: {name} commits {entry}, another had {self.committed[entry.index]}"
+                )
             return
         self.committed.append(entry.term)
         state = self.states[-1]
@@ -92,37 +94,39 @@ class Ledger:
         index, term = self.highest, self.committed[-1]
         forces = [self.force(index, term), *(force for at, force in self.changes if at > index)]
         if not any(is_majority(force, holders) for force in forces):
-            raise Broken(f"the commit of {index} of term {term} is only durable on {sorted(holders)}")
+            raise InvariantViolation(f"the commit of {index} of term {term} is only durable on {sorted(holders)}")
 
     def _place(self, entry, command):
         number = getattr(command, "value", [0])[0]
         if not number:
             return
         if number in self.places:
-            raise Broken(f"the command {number} is committed twice: at {self.places[number]} and {entry.index}")
+            raise InvariantViolation(
+                f"the command {number} is committed twice: at {self.places[number]} and {entry.index}"
+            )
         if number in self.refused:
-            raise Broken(f"the command {number} is committed at {entry.index}, and its client was told that it is not")
+            raise InvariantViolation(f"command {number} is committed at {entry.index}, but was reported as rejected")
         self.places[number] = entry.index
 
     def refuse(self, number):
-        """A client was told that its command is certain not to be applied."""
+        """Record that a command was reported as definitely not applied."""
         if number in self.places:
-            raise Broken(f"the command {number} is committed at {self.places[number]}, and refused")
+            raise InvariantViolation(f"the command {number} is committed at {self.places[number]}, and refused")
         self.refused.add(number)
 
     # --- elections -------------------------------------------------------------------------------
 
     def vote(self, term, voter, candidate):
-        """One vote a term, its own included, and restarts too."""
+        """Check that a node votes once per term, including for itself and across restarts."""
         if self.votes.setdefault((term, voter), candidate) != candidate:
-            raise Broken(f"two votes: {voter} in term {term} for {self.votes[term, voter]} and {candidate}")
+            raise InvariantViolation(f"two votes: {voter} in term {term} for {self.votes[term, voter]} and {candidate}")
 
     def forget_votes(self, voter):
-        """It has lost its disk, and cannot know whom it has voted for; two leaders of one term would tell."""
+        """Discard the votes of a node that lost its disk. Election Safety is still checked."""
         self.votes = {vote: candidate for vote, candidate in self.votes.items() if vote[1] != voter}
 
     def lead(self, term, name):
-        """Election safety: one leader a term."""
+        """Check Election Safety: at most one leader per term."""
         self.vote(term, name, name)
         if self.leaders.setdefault(term, name) != name:
-            raise Broken(f"election safety: {self.leaders[term]} and {name} lead term {term}")
+            raise InvariantViolation(f"election safety: {self.leaders[term]} and {name} lead term {term}")

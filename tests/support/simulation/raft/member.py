@@ -1,4 +1,4 @@
-"""One node of Raft on a host, through all its lives."""
+"""A simulated Raft node, across restarts."""
 
 from __future__ import annotations
 
@@ -15,31 +15,34 @@ from orbit_net.raft import (
     VoteRequest,
     VoteResponse,
 )
-from support.simulation.broken import Broken
-from support.simulation.raft.checked_storage import Witness
+from support.simulation.raft.checked_storage import CheckedStorage
 from support.simulation.raft.observer import Observer
-from support.simulation.raft.peer_stream import Conversation
+from support.simulation.raft.peer_stream import PeerStream
 from support.simulation.raft.registers import Registers
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Member"]
 
 
 class Member:
-    """``consensus`` and ``machine`` are those of the present life. ``founders`` are its first members, or none."""
+    """A cluster member. ``consensus`` and ``machine`` belong to its current incarnation.
+
+    ``founders`` is the initial membership, if it has one.
+    """
 
     def __init__(self, cluster, host, founders):
         self.cluster = cluster
         self.host = host
         self.id = NodeId(host.name)
         self.name = str(self.id)
-        self.witness = Witness(host)
+        self.witness = CheckedStorage(host)
         self.consensus = None
         self.machine = None
         self.stop = None
-        """Set it for an end in good order."""
+        """Set it for an end gracefully."""
         self._founders = founders
         self._addresses = dict(cluster.addresses)
-        self._conversations = {}
+        self._streams = {}
         self.observer = None
 
     @property
@@ -51,20 +54,19 @@ class Member:
 
     @property
     def leads(self):
-        """Whether it takes itself for the leader."""
+        """Whether the node is in the leader role."""
         return self.core is not None and self.consensus.is_leader()
 
     def look(self):
-        """Compare the node with what is known."""
+        """Check the node against the ledger."""
         if self.observer is not None:
             self.observer.look()
 
     # --- life ------------------------------------------------------------------------------------
 
     def boot(self):
-        """Start the process."""
         self.consensus, self.machine, self.observer = None, Registers(), None
-        self._conversations = {}
+        self._streams = {}
         self.host.boot(self._live)
 
     async def _live(self):
@@ -93,14 +95,12 @@ class Member:
             error = group.exceptions[0]
         await anyio.sleep(0.01)
         if cluster.clients.waiting(self.host):
-            error = Broken(f"{self.name} has stopped, and not told all who wait")
+            error = InvariantViolation(f"{self.name} stopped without waking all waiters")
         cluster.world.after(0, cluster.ended, self, error)
 
     # --- what a RaftTransport has ----------------------------------------------------------------
 
     async def run(self, receiver, *, task_status):
-        """Take messages."""
-
         def receive(packet):
             conversation, message = packet
             if conversation is None:
@@ -115,24 +115,24 @@ class Member:
         await anyio.sleep_forever()
 
     def be_refused(self, listener, conversation):
-        """Learn that another node does not listen; what is said next begins anew."""
-        if self._conversations.get(listener) is conversation:
-            del self._conversations[listener]
+        """Handle a peer's rejection: the next message opens a new stream."""
+        if self._streams.get(listener) is conversation:
+            del self._streams[listener]
             self.consensus.unreachable(listener)
 
-    def _converse(self, message):
-        """Return the conversation that a message belongs to; None for an answer, which comes back by that of others."""
+    def _stream_for(self, message):
+        """Return a message's stream, or None for a response, which uses the peer's stream."""
         if isinstance(message, VoteResponse | AppendEntriesResponse):
             return None
         if isinstance(message, InstallSnapshot):
-            return Conversation(self._recognition.metadata)
-        return self._conversations.setdefault(message.target, Conversation(self._recognition.metadata))
+            return PeerStream(self._recognition.metadata)
+        return self._streams.setdefault(message.target, PeerStream(self._recognition.metadata))
 
     def send(self, message):
-        """Look at a message, and send it."""
+        """Check a message and send it."""
         try:
             self._check(message)
-        except Broken as error:
+        except InvariantViolation as error:
             self.cluster.world.broke(error)
         address = self._addresses.get(message.target)
         if isinstance(message, VoteResponse | AppendEntriesResponse):
@@ -140,22 +140,21 @@ class Member:
         if isinstance(message, InstallSnapshot):  # its data are on a disk, from which they may be gone when it arrives
             message = replace(message, snapshot=replace(message.snapshot, data=tuple(message.snapshot.data)))
         if address is not None:
-            self.cluster.world.network.send(self.host, address, (self._converse(message), message))
+            self.cluster.world.network.send(self.host, address, (self._stream_for(message), message))
             self._may_fail(address, message)
 
     def _may_fail(self, address, message):
-        """Tell the node at times that a message was lost, as transports do that notice it."""
+        """Occasionally report a lost message to the node, as a real transport would."""
         world, consensus = self.cluster.world, self.consensus
         if not world.network.passes(self.host, world.hosts[address]) and world.random.random() < 0.2:
-            self._conversations.pop(message.target, None)
+            self._streams.pop(message.target, None)
             world.after(0.1, self.host.call, consensus.unreachable, message.target)
 
     def update_node_address(self, node_id, address):
-        """Learn an address."""
         self._addresses[str(node_id)] = address
 
     def _check(self, message):
-        """What a node says of its term, its vote and its log has to be true after any crash (figure 2)."""
+        """Check that the term, vote and log claimed by a message are durable (figure 2)."""
         witness, ledger = self.witness, self.cluster.ledger
         vote = None
         if isinstance(message, VoteRequest | VoteResponse):
@@ -168,19 +167,21 @@ class Member:
             if vote is not None:
                 ledger.vote(message.term, self.name, vote)
         if not witness.promised(message.term, vote):
-            raise Broken(f"{self.name} says {message}, and has stored {witness.state}")
+            raise InvariantViolation(f"{self.name} sent {message}, but its durable state is {witness.state}")
         if isinstance(message, AppendEntriesResponse) and message.success:
             self._check_acknowledged(message)
 
     def _check_acknowledged(self, message):
-        """What is acknowledged is durable, and it is what the leader has."""
+        """Check that acknowledged entries are durable and match the leader's."""
         match, log, witness = message.match, self.core.log, self.witness
         # Of an older term it may have been replaced since.
         term = log.term(match) if message.term == self.core.term else None
         if match > witness.last or not (term is None or witness.holds(match, term)):
-            raise Broken(f"{self.name} says {message}, and has stored no more than {witness.last}")
+            raise InvariantViolation(f"{self.name} sent {message}, but its durable log ends at {witness.last}")
         leader = self.cluster.members[NodeId.parse(message.target).key]
         if leader.leads and leader.core.term == message.term:
             known = leader.core.log.term(match)
             if match > leader.core.log.last_index or (term and known and term != known):
-                raise Broken(f"{self.name} says {message}, and has another entry there than {leader.core!r}")
+                raise InvariantViolation(
+                    f"{self.name} sent {message}, but its entry differs from that of {leader.core!r}"
+                )

@@ -1,13 +1,13 @@
-"""Looks at the core of one node after each turn of its driver, and compares what is new with the ledger."""
+"""Incremental checks of a Raft core against the ledger, after each iteration of its driver."""
 
 from __future__ import annotations
 
 import json
 
 from orbit_net.raft import Role
-from support.simulation.broken import Broken
 from support.simulation.raft.ledger import is_majority
-from support.simulation.raft.peer_contact import Hearing
+from support.simulation.raft.peer_contact import PeerContact
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Observer"]
 
@@ -15,7 +15,7 @@ _STANDING = Role.PRE_CANDIDATE, Role.CANDIDATE
 
 
 class Observer:
-    """For one life of a member. What a look costs does not grow with the log."""
+    """Checks one incarnation of a member, at a cost independent of the log's length."""
 
     def __init__(self, member, consensus, *, founder):
         self._name = member.name
@@ -25,7 +25,7 @@ class Observer:
         self._machine = member.machine
         self._witness = member.witness
         self._ledger = member.cluster.ledger
-        self._hearing = Hearing(member.name, self._core, member.cluster.world.broke)
+        self._hearing = PeerContact(member.name, self._core, member.cluster.world.broke)
         self._turns = -1
         self._entries = {}
         self._last = 0
@@ -35,33 +35,33 @@ class Observer:
         self._force = self._core.log.membership
 
     def look(self):
-        """Look at what is new; raises :class:`Broken`."""
+        """Check the changes since the last call. Raises :class:`InvariantViolation`."""
         if self._driver.turns == self._turns:
             return
         self._turns = self._driver.turns
         core, log, ledger = self._core, self._core.log, self._ledger
         led = self._role is Role.LEADER and core.role is Role.LEADER and self._term == core.term
-        self._look_at_log(core, log, led)
+        self._check_log(core, log, led)
         if log.commit < self._commit or core.term < self._term:
             self._broken(f"it was at {self._commit} of term {self._term}")
         if log.commit > self._commit:
-            self._look_at_commit(core, log, led)
+            self._check_commit(core, log, led)
         if core.role is not self._role or core.term != self._term:
             self._look_at_role(core, log)
         if log.snapshot is not self._snapshot:
-            self._look_at_snapshot(log.snapshot)
+            self._check_snapshot(log.snapshot)
         if log.restored is None and self._machine.digest != ledger.states[log.applied]:
-            self._broken(f"its state after {log.applied} is not what the log makes of it")
+            self._broken(f"its state at {log.applied} does not match the log")
         self._hearing.look()
         self._force = log.membership
 
     def _broken(self, text):
-        raise Broken(f"{self._name}: {text}; {self._core!r}")
+        raise InvariantViolation(f"{self._name}: {text}; {self._core!r}")
 
     # --- the log ---------------------------------------------------------------------------------
 
-    def _look_at_log(self, core, log, led):
-        """Look at the entries that were not there at the last look. By induction, what is before them is the same."""
+    def _check_log(self, core, log, led):
+        """Check the new entries. Earlier ones match by induction."""
         entries, index, base, last = self._entries, log.last_index, log.base, self._last
         if index == last and (index == base or entries.get(index) is log.entry(index)):
             return
@@ -70,7 +70,7 @@ class Observer:
             new.append(entry)
             index -= 1
         if led and index < last:
-            self._broken(f"leader append-only: it leads, and has replaced what was behind {index}")
+            self._broken(f"leader append-only: the leader replaced entries after {index}")
         self._last = log.last_index
         for place in range(self._last + 1, last + 1):
             entries.pop(place, None)
@@ -83,7 +83,7 @@ class Observer:
                 and core.role is Role.LEADER
                 and entry.term == core.term
             ):
-                self._look_at_change(log, entry, before)
+                self._check_change(log, entry, before)
             entries[entry.index] = entry
             self._ledger.append(self._name, before, entry)
             before = entry.term
@@ -91,12 +91,12 @@ class Observer:
             self._compare_members(log.membership, self._last, log.last_term)
 
     def _compare_members(self, membership, index, term):
-        """A node goes by the members that its log names last; one that joins knows none before it has come so far."""
+        """Check that a node uses the latest membership in its log. A joining node may have none yet."""
         force = self._ledger.force(index, term)
         if membership != force and (self._founder or membership.members):
-            self._broken(f"at {index} it goes by {membership}, and not by {force}")
+            self._broken(f"its membership at {index} is {membership}, expected {force}")
 
-    def _look_at_change(self, log, entry, before):
+    def _check_change(self, log, entry, before):
         """Members change one voter at a time, or jointly; one change after the other (§6; thesis §4.1, erratum)."""
         former, changed = self._ledger.force(entry.index - 1, before), entry.membership
         if former.joint:
@@ -108,23 +108,23 @@ class Observer:
         settled = min(log.commit, entry.index - 1)
         last = max((at for at, _ in log._memberships if at < entry.index), default=0)
         if last > settled or (log.term(settled) != entry.term and not former.joint):
-            self._broken(f"it changes the members at {entry.index}, before what has to be committed is: {settled}")
+            self._broken(f"membership change at {entry.index} before {settled} is committed")
 
-    def _look_at_commit(self, core, log, led):
-        """All commit the same; a leader by counting entries of its own term (§5.4.2)."""
+    def _check_commit(self, core, log, led):
+        """Check that commits agree, and that a leader counts replicas only for its own term (§5.4.2)."""
         for entry in log.slice(max(self._commit, log.base) + 1, log.commit):
             self._ledger.commit(self._name, entry)
         if led:
-            self._look_at_majority(core, log)
+            self._check_majority(core, log)
         self._commit = log.commit
         if led and log.term(log.commit) != core.term:
             self._broken(f"it has committed {log.commit} of an earlier term by counting")
 
-    def _look_at_majority(self, core, log):
-        """A majority has told the leader that it has what is committed: both, if that ends a joint step.
+    def _check_majority(self, core, log):
+        """Check that a quorum acknowledged the committed entries: both quorums when a joint change ends.
 
-        It is one of the members in force then: those of the last look, or later ones. For in one turn a leader may
-        commit a change, then what follows it by the new members, and begin another change.
+        Any membership since the last check qualifies. In one iteration a leader may commit a change, commit later
+        entries under the new membership, and start another change.
         """
         changed = max(at for at, _ in log._memberships if at <= log.commit)
         forces = [self._force, log.membership]
@@ -138,42 +138,42 @@ class Observer:
         if log.stable >= index:
             holders.add(self._name)
         if not any(is_majority(membership, holders) for membership in memberships):
-            self._broken(f"it has committed {index}, which {sorted(holders)} have of {memberships[0]}")
+            self._broken(f"it committed {index}, acknowledged only by {sorted(holders)} of {memberships[0]}")
 
-    def _look_at_snapshot(self, snapshot):
+    def _check_snapshot(self, snapshot):
         """A snapshot is the state after the entry that it names, and has the members in force there (§7)."""
         self._snapshot = snapshot
         index, ledger = snapshot.index, self._ledger
         if not index:
             return
         if snapshot.term != ledger.committed[index] or json.loads(b"".join(snapshot.data))[0] != ledger.states[index]:
-            self._broken(f"the snapshot at {index} is not the state there")
+            self._broken(f"the snapshot at {index} does not match the log")
         self._compare_members(snapshot.membership, index, snapshot.term)
 
     # --- elections -------------------------------------------------------------------------------
 
     def _look_at_role(self, core, log):
-        if core.role in _STANDING and not self._may_stand(log):
-            self._broken("it stands, and has no vote")
+        if core.role in _STANDING and not self._may_campaign(log):
+            self._broken("a non-voter started an election")
         if core.role is Role.LEADER:
             if not self._witness.promised(core.term, self._name):
-                self._broken(f"it leads, and has stored {self._witness.state}")
+                self._broken(f"it is the leader, but its durable state is {self._witness.state}")
             self._ledger.lead(core.term, self._name)
             self._hearing.check_votes(log.membership)
-            self.look_for_committed()
+            self.check_leader_completeness()
         self._role, self._term = core.role, core.term
 
-    def _may_stand(self, log):
-        """Whether it has a vote by what may be the last committed entry (thesis §4.2.2)."""
+    def _may_campaign(self, log):
+        """Return whether the node is a voter as of a possibly last committed entry (thesis §4.2.2)."""
         places = range(max(log.commit, log.base), log.last_index + 1)
         return any(self._ledger.force(place, log.term(place)).is_voter(self._name) for place in places)
 
-    def look_for_committed(self):
+    def check_leader_completeness(self):
         """Leader completeness: a leader has what was committed in earlier terms (§5.4.3)."""
         core, highest, term = self._core, self._ledger.highest, self._ledger.committed[-1]
         later = core.role is Role.LEADER and core.term > term and highest > core.log.base
         if later and core.log.term(highest) != term:
-            self._broken(f"leader completeness: it leads, and lacks {highest} of term {term}")
+            self._broken(f"leader completeness: the leader lacks {highest} of term {term}")
 
     def __repr__(self):
         return f"<Observer of {self._core!r}>"

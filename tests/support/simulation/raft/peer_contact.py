@@ -1,19 +1,19 @@
-"""What a node has heard from others, and when: whom it may vote for and how long it may lead follow from it."""
+"""Checks of voting, acknowledgements and check-quorum against the messages that a node received."""
 
 from __future__ import annotations
 
 from orbit_net.raft import AppendEntriesRequest, AppendEntriesResponse, InstallSnapshot, Role, VoteRequest, VoteResponse
-from support.simulation.broken import Broken
 from support.simulation.raft.ledger import is_majority
+from support.simulation.violation import InvariantViolation
 
-__all__ = ["Hearing"]
+__all__ = ["PeerContact"]
 
 _LONG = 4
 """Election timeouts. Who is heard right after one look is missed at the second; a transfer delays each by up to one."""
 
 
-class Hearing:
-    """Stands before a core and sees each message that it is stepped with. Times are ticks of the core."""
+class PeerContact:
+    """Intercepts each message delivered to a core. Times are in the core's ticks."""
 
     def __init__(self, name, core, broke):
         self._name = name
@@ -28,7 +28,7 @@ class Hearing:
         core.step = self.step
 
     def step(self, message):
-        """Let the core have a message, and see what it makes of it."""
+        """Deliver a message to the core and check the result."""
         core = self._core
         leader, now = self._leader, core._timer._clock
         # Without leases, an answer that brings a new term ends the old leader's.
@@ -49,24 +49,24 @@ class Hearing:
         elif isinstance(message, VoteRequest) and core.config.check_quorum and not message.transfer:
             granted = any(promise.granted for promise in core._after_persist[promises:])
             if granted and counts and not again and now - leader[0] < core.config.election_ticks:
-                self._broke(Broken(f"{self._name} hears a leader, and votes for another: {message}"))
+                self._broke(InvariantViolation(f"{self._name} voted despite a live leader: {message}"))
 
     def _check_proven(self, request, answers):
-        """Nothing is acknowledged but what the request proves, or what is committed; and nothing else is committed."""
+        """Check that the core acknowledges and commits only entries that the request proves or that are committed."""
         append = isinstance(request, AppendEntriesRequest)
         proven = request.prev_log_index + len(request.entries) if append else request.snapshot.index
         commit = self._core.log.commit
         if commit > max(self._commit, proven) or any(answer.match > max(commit, proven) for answer in answers):
-            self._broke(Broken(f"{self._core!r} makes {answers} of {request}"))
+            self._broke(InvariantViolation(f"{self._core!r} makes {answers} of {request}"))
 
     def check_votes(self, membership):
-        """Whoever leads has heard the votes of a majority of the members that it knows, of both halves if need be."""
+        """Check that a leader received votes from a quorum, or from both in joint consensus."""
         voters = {self._name} | {voter for term, voter in self._votes if term == self._core.term}
         if not is_majority(membership, voters):
-            self._broke(Broken(f"{self._core!r} leads {membership} by the votes of {sorted(voters)}"))
+            self._broke(InvariantViolation(f"{self._core!r} leads {membership} by the votes of {sorted(voters)}"))
 
     def look(self):
-        """With check-quorum, nobody leads for long without a majority that answers (thesis §6.2)."""
+        """With check-quorum, check that a leader steps down without a responsive majority (thesis §6.2)."""
         core, membership = self._core, self._core.log.membership
         if core.role is not Role.LEADER or not core.config.check_quorum:
             self._since = None
@@ -77,4 +77,8 @@ class Hearing:
         if self._since[0] < long:
             heard = {name for name, when in self._others.items() if when >= long}
             if not is_majority(membership, heard | {self._name}):
-                self._broke(Broken(f"{self._name} leads, and has only heard {sorted(heard)} for long: {core!r}"))
+                self._broke(
+                    InvariantViolation(
+                        f"{self._name} is still the leader, in contact with only {sorted(heard)}: {core!r}"
+                    )
+                )

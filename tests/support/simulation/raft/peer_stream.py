@@ -1,4 +1,4 @@
-"""What stands between two nodes in place of a call: who speaks is found out before anything is heard."""
+"""A simulated stream between Raft nodes, which authenticates the sender before it delivers messages."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net.net import Peer
 
-__all__ = ["Conversation"]
+__all__ = ["PeerStream"]
 
 
-class Conversation:
-    """All that one node says to another, until it is refused. ``metadata`` is what it knew of its cluster then.
+class PeerStream:
+    """A stream from one node to another, until it is rejected. ``metadata`` is fixed when it opens.
 
-    It has what :class:`orbit_net._cluster.raft.peer_auth.PeerAuthenticator` looks at of a call.
+    It has the call attributes that :class:`orbit_net._cluster.raft.peer_auth.PeerAuthenticator` reads.
     """
 
     def __init__(self, metadata=None):
@@ -21,7 +21,7 @@ class Conversation:
         self._trusted_by = None
 
     def hear(self, message, consensus):
-        """Let ``consensus`` have a message as its service would; return whether the conversation goes on."""
+        """Deliver a message to ``consensus`` as its service would; return whether the stream stays open."""
         if self._trusted_by is not consensus:
             try:
                 vain = consensus.recognition.check(self, message)

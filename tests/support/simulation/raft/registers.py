@@ -10,7 +10,7 @@ __all__ = ["Refused", "Registers", "digest"]
 
 
 class Refused(Exception):
-    """What the state machine raises for a command that asks for it."""
+    """Raised by the state machine for a ``fail`` command."""
 
 
 def digest(before, index, command):
@@ -27,7 +27,6 @@ class Registers:
         self.digest = 0
 
     def apply(self, index, command):
-        """Apply one command."""
         self.digest = digest(self.digest, index, command)
         match command:
             case UserCommand([_, "write", key, value]):
@@ -42,9 +41,7 @@ class Registers:
         return None
 
     def snapshot(self):
-        """Return everything."""
         return json.dumps([self.digest, self.values]).encode()
 
     def restore(self, data):
-        """Replace everything."""
         self.digest, self.values = json.loads(data) if data else (0, {})

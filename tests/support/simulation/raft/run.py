@@ -1,11 +1,11 @@
-"""Simulates seed after seed, and says how to repeat the one that breaks."""
+"""Run the Raft simulation over a range of seeds, and print how to reproduce a failure."""
 
 from __future__ import annotations
 
 import time
 
 from support.simulation.raft.cluster import Cluster
-from support.simulation.runs import command, retold, told
+from support.simulation.runs import annotate_failure, command, format_failure
 
 __all__ = ["TURNS", "main", "run", "simulate"]
 
@@ -14,22 +14,22 @@ TURNS = 10_000
 
 
 def simulate(seed, turns=TURNS, variant=None):
-    """Run one cluster and return it; raises what breaks, with the end of the story and how to repeat it."""
+    """Simulate one seed and return the cluster. Exceptions carry the trace and a replay command."""
     replay = f"repeat it with: make sim-raft SEED={seed} STEPS={turns}"
-    with Cluster(seed, variant) as cluster, retold(cluster.world, replay):
+    with Cluster(seed, variant) as cluster, annotate_failure(cluster.world, replay):
         cluster.run(turns)
         return cluster
 
 
 def run(seed, steps, say=print):
-    """Simulate from ``seed`` on, for ``steps`` turns of event loops in all; return whether everything held."""
+    """Simulate seeds from ``seed`` for ``steps`` loop iterations in total; return whether all passed."""
     started, first, done = time.perf_counter(), seed, 0
     elections = entries = answered = 0
     while done < steps:
         try:
             cluster = simulate(seed, min(TURNS, steps - done))
         except Exception as error:  # noqa: BLE001 - any exception is a defect
-            say(told(error, f"seed {seed}: "))
+            say(format_failure(error, f"seed {seed}: "))
             return False
         elections += len(cluster.ledger.leaders)
         entries += cluster.ledger.highest
@@ -39,12 +39,12 @@ def run(seed, steps, say=print):
     seconds = time.perf_counter() - started
     say(
         f"seeds {first} to {seed - 1}, {done:,} turns in {seconds:.1f} s: {elections:,} elections, "
-        f"{entries:,} entries committed, {answered:,} answers to clients; everything held"
+        f"{entries:,} entries committed, {answered:,} responses; no invariant violated"
     )
     return True
 
 
 def main(arguments=None):
-    """Return 0, or 1 when something did not hold."""
-    meaning = f"turns of event loops in all; {TURNS} a seed"
-    return command(run, "Simulate clusters of Raft in bad conditions.", "steps", 1_000_000, meaning, arguments)
+    """Return the exit status: 1 if an invariant was violated, else 0."""
+    meaning = f"total event loop iterations; {TURNS} per seed"
+    return command(run, "Simulate Raft clusters with fault injection.", "steps", 1_000_000, meaning, arguments)

@@ -1,4 +1,4 @@
-"""What kind of cluster a seed makes, and what kind of bad luck."""
+"""The cluster and fault parameters of the Raft simulation, derived from a seed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TROUBLES = (
     *("crash", "kill", "pause", "stop", "slow_disk", "fail_disk", "drift", "step_wall", *_CUTS),
     *("pause_leader", "lose_packets", "transfer", "add", "remove", "many", "twice", "lose_disk"),
 )
-"""Methods of Faults and Troubles."""
+"""Methods of Faults and RaftFaults."""
 
 _CONFIG = RaftConfig(
     election_timeout=(1.0, 2.0),
@@ -28,10 +28,10 @@ _NETWORK = Conditions(loss=0.05, repeat=0.03, spread=0.2)
 
 @dataclass(frozen=True)
 class Variant:
-    """``trouble`` is the time between two faults on average, in seconds; ``spares`` are nodes outside the cluster.
+    """Parameters of a run. ``trouble`` is the mean seconds between faults; ``spares`` are non-member nodes.
 
-    ``troubles`` are the names of what may happen. Half of all kinds find more than all of them at once: where
-    everything happens, nothing goes on for long.
+    ``troubles`` names the enabled fault kinds. Enabling half of them finds more bugs than enabling all (swarm testing),
+    because conditions then last longer.
     """
 
     nodes: int = 3
@@ -43,12 +43,12 @@ class Variant:
 
     @property
     def kinds(self):
-        """The names in ``troubles``, with as many chances that links are whole again as there are to cut them."""
+        """The names in ``troubles``, weighted so that healing is as likely as partitioning."""
         return *self.troubles, *("heal" for name in self.troubles if name in _CUTS)
 
     @classmethod
     def of(cls, random):
-        """Draw one: now and then one of those below, in which a certain kind of mistake shows soon."""
+        """Generate a random variant, or occasionally pick a preset that targets one class of bug."""
         if random.random() < 0.25:
             return random.choice([CHANGES, LEASES, LOSSES, RIVALS, SNAPSHOTS])
         lease = random.random() < 0.3

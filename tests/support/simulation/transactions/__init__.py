@@ -1,1 +1,1 @@
-"""Banks whose nodes run distributed transactions in the simulated world, and all that must hold of them."""
+"""Simulation of distributed transactions between bank nodes, and its invariants."""

@@ -1,4 +1,4 @@
-"""The actors of the simulation: accounts that count their changes, so that no two of their states are the same."""
+"""Simulated accounts, with a version counter that makes each state unique."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ INITIAL = 100
 
 
 def account(host, number):
-    """Name an account of a host: its type is that of the host, and so the directory knows where it is."""
+    """Return a reference to an account. Its actor type determines its node."""
     return AddressableReference(f"Account-{host}", StringKey(str(number)))
 
 
 class Account:
-    """A balance that must not fall below nothing, and the number of its changes."""
+    """A non-negative balance with a version counter."""
 
     def initial(self, actor):
-        """Begin with some money."""
         return [INITIAL, 0]
 
     def apply(self, state, operation):

@@ -1,4 +1,4 @@
-"""Nodes that run transactions in a world of bad luck."""
+"""A simulated cluster of transaction nodes, with clients and fault injection."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from functools import partial
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import StorageError, TransactionError
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
-from support.simulation.broken import Broken
 from support.simulation.faults import Faults
 from support.simulation.network import Conditions
 from support.simulation.transactions.accounts import account
 from support.simulation.transactions.clients import Clients
-from support.simulation.transactions.faults import Troubles
+from support.simulation.transactions.faults import TransactionFaults
 from support.simulation.transactions.ledger import Ledger
 from support.simulation.transactions.member import Member
 from support.simulation.transactions.variant import Variant
+from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
 
 __all__ = ["Bank"]
@@ -34,7 +34,7 @@ _TURNS = 0.45
 
 
 class Bank:
-    """The nodes, their clients and their faults; a context manager, as its world is."""
+    """A context manager for the nodes, clients and fault injector of one run."""
 
     def __init__(self, seed, variant=None):
         self.world = world = World(seed)
@@ -46,7 +46,7 @@ class Bank:
         )
         self.accounts = [account(name, number) for name in names for number in range(variant.accounts)]
         self.ledger = Ledger(self.accounts)
-        self.troubles = Troubles(self)
+        self.troubles = TransactionFaults(self)
         self.members = {}
         for place, name in enumerate(names):
             member = self.members[name] = Member(self, world.host(name), old=place < variant.old)
@@ -63,7 +63,7 @@ class Bank:
         self.world.__exit__()
 
     def run(self, transactions):
-        """Let clients begin so many transactions, end the faults, and see how it stands; raises :class:`Broken`."""
+        """Run transactions under faults, then check convergence. Raises :class:`InvariantViolation`."""
         world = self.world
         world.run(when=lambda: self.clients.begun >= transactions)
         self.clients.end()
@@ -73,7 +73,7 @@ class Bank:
         self._calm(_CALM)
         self.clients.check()
         if left := [idle for member in self.members.values() if (idle := member.idle())]:
-            raise Broken(f"after {_CALM:g} calm seconds this is not over: {left}")
+            raise InvariantViolation(f"unfinished after {_CALM:g} s without faults: {left}")
         self._close()
         self._try_all()
         self._crowd()
@@ -82,14 +82,14 @@ class Bank:
         until = self.world.now + seconds
         self.world.run(until, turns=seconds * _BUSY)
         if self.world.now < until:
-            raise Broken(f"{seconds * _BUSY:g} turns were not enough for {seconds:g} calm seconds")
+            raise InvariantViolation(f"livelock: over {seconds * _BUSY:g} iterations in {seconds:g} s without faults")
 
     def _close(self):
         members = self.members.values()
         self.ledger.close({actor: member.participants.state(actor) for member in members for actor in member.accounts})
 
     def _try_all(self):
-        """Nothing is locked: each node can read everything at once, and write."""
+        """Check that no lock is left: each node can read all accounts atomically, and write."""
         committed = self.clients.committed + self.clients.snapshots
         for member in self.members.values():
             for kind in (self.clients.snapshot, self.clients.touch):
@@ -97,10 +97,10 @@ class Bank:
                 self._calm(3.0)
                 committed += 1
         if self.clients.committed + self.clients.snapshots != committed:
-            raise Broken("with all faults over, new transactions do not commit")
+            raise InvariantViolation("new transactions do not commit after the faults ended")
 
     def _crowd(self):
-        """When many want the same at once they take turns, and nobody waits until his time is up."""
+        """Check that contending transactions all commit without timing out."""
         clients, members = self.clients, self.members.values()
         touch = partial(clients.touch, accounts=(self.accounts[0], self.accounts[-1]))
         crowd = _CROWD * len(members)
@@ -112,7 +112,9 @@ class Bank:
         for seconds, left in ((_TURNS, crowd // 3), (5.0, 0)):
             self.world.run(self.world.now + seconds)
             if committed - clients.committed > left:
-                raise Broken(f"{committed - clients.committed} of {crowd} still want what all want")
+                raise InvariantViolation(
+                    f"{committed - clients.committed} of {crowd} contending transactions did not commit"
+                )
 
     # --- what members ask ------------------------------------------------------------------------
 
@@ -121,16 +123,16 @@ class Bank:
         self.members[host.name].boot()
 
     def ended(self, member, error):
-        """A node has left its block. Only a disk may make it do so."""
+        """Handle a node's exit. Only a disk fault may make it fail."""
         disk = member.host.disk
         if error is not None and not member.heal(error) and not (isinstance(error, StorageError) and disk.failures):
-            self.world.broke(Broken(f"{member.host.name} has ended with {error!r}"))
+            self.world.broke(InvariantViolation(f"{member.host.name} has ended with {error!r}"))
         # What a failed sync has left in the system's memory looks as if it were on the disk: the machine starts anew.
         disk.errors, disk.failures = 0.0, 0
         self.faults.crash(member.host)
 
     def _operate(self):
-        """An operator ends what nobody else can end, as the other participants have it."""
+        """Resolve stuck in-doubt transactions as an operator would, following the other participants."""
         for member in self.members.values():
             if member.host.up and member.serving:
                 for identity in member.participants.doubtful:

@@ -1,4 +1,4 @@
-"""Calls between nodes: each attempt is a packet, and so is its answer, so that either may be lost, late or repeated."""
+"""Simulated unary calls. Each request and response is a packet that may be lost, delayed or duplicated."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ class _Answer:
 
 
 class Calls:
-    """The calls of one process, and those to it: the pool of connections of its sender, and the server of its service.
+    """The fake connection pool and server of one process.
 
-    ``said(message)`` is called with each request and response before it leaves. ``old`` makes it a server of
-    Orbit-RS, whose answers come as messages of their own.
+    ``said(message)`` is called before each request or response is sent. With ``old`` it acts as an Orbit-RS server,
+    which responds in separate messages.
     """
 
     running = True
@@ -64,11 +64,11 @@ class Calls:
         return _Connection(self, target.partition(":")[0], streams)
 
     async def attempt(self, target, method, message):
-        """Ask once, and wait for the answer for as long as an attempt may take."""
+        """Send one attempt and wait for its response or timeout."""
         host = self.host.world.hosts[target]
         if host.powered and not host.up:  # its machine refuses the connection
             await anyio.sleep(self.host.world.network.delay())
-            raise RpcError(Status.UNAVAILABLE, f"nobody listens at {target}")
+            raise RpcError(Status.UNAVAILABLE, f"no listener at {target}")
         number = next(self._numbers)
         answered = self._open[number] = anyio.Event()
         self._said(message)
@@ -88,7 +88,6 @@ class Calls:
         self.host.world.network.send(self.host, target, packet)
 
     def receive(self, packet):
-        """Take a packet."""
         if isinstance(packet, _Request):
             self.host.spawn(self._serve, packet)
         elif isinstance(answered := self._open.get(packet.number), anyio.Event):
@@ -132,7 +131,7 @@ _METHODS = {
 
 
 class _Call:
-    """A call with one reply, tried again as its policy has it."""
+    """A unary call, retried according to its policy."""
 
     def __init__(self, calls, target, method, timeout, retry):
         self._calls, self._target, self._method = calls, target, method
@@ -152,7 +151,7 @@ class _Call:
     async def recv_message(self):
         with anyio.move_on_after(self._timeout):
             return await self._tried()
-        raise RpcError(Status.DEADLINE_EXCEEDED, f"no answer of {self._target} within {self._timeout} s")
+        raise RpcError(Status.DEADLINE_EXCEEDED, f"call to {self._target} timed out after {self._timeout} s")
 
     async def _tried(self):
         attempts = self._retry.max_attempts if self._retry else 1

@@ -1,13 +1,13 @@
-"""Logs between two fires: they know what was acknowledged, and compare it with what is read back."""
+"""Transaction log wrappers that check recovered data against acknowledged writes."""
 
 from __future__ import annotations
 
 from copy import deepcopy
 
 from orbit_net._cluster.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
-__all__ = ["DecisionWitness", "VoteWitness"]
+__all__ = ["CheckedDecisionLog", "CheckedVoteLog"]
 
 _SLOW = 0.2
 """Seconds after which an operation is a slow one."""
@@ -16,12 +16,12 @@ _REMEMBERED = 10.0
 
 
 def _all_of(identity):
-    """Return everything of an id: some fields do not count when ids are compared."""
+    """Return all fields of an ID, including those that equality ignores."""
     return identity.id, identity.coordinator, identity.log_id, identity.number, identity.previous_attempts
 
 
 class _Decisions:
-    """What a coordinator's log should hold."""
+    """The expected content of a decision log."""
 
     def __init__(self):
         self.open = {}
@@ -36,7 +36,7 @@ class _Decisions:
                 self.open.pop(identity, None)
 
     def compare(self, found):
-        """Return what is wrong, or None."""
+        """Describe a mismatch, or return None."""
         there = {
             decision.transaction_id: (_all_of(decision.transaction_id), getattr(decision, "participants", None))
             for decision in found.decisions
@@ -49,7 +49,7 @@ class _Decisions:
 
 
 class _Votes:
-    """What the log of a node's participants should hold."""
+    """The expected content of a vote log."""
 
     def __init__(self):
         self.votes = {}
@@ -72,7 +72,7 @@ class _Votes:
                 self.horizons[coordinator, log_id] = horizon
 
     def compare(self, found):
-        """Return what is wrong, or None. Of what was applied long ago, that it is long ago must be known."""
+        """Describe a mismatch, or return None. Evicted transactions must still be recognizable as old."""
         if dict(found.states) != self.states:
             return f"states {found.states}, not {self.states}"
         votes = {(vote.actor, vote.transaction_id): vote.state for vote in found.votes}
@@ -87,12 +87,11 @@ class _Votes:
         return None
 
 
-class _Witness:
-    """The log of one node through all its lives; :meth:`open` gives it the one of the next.
+class _CheckedLog:
+    """Tracks a log's durable content across restarts; :meth:`open` wraps each new instance.
 
-    ``content`` is what is durable for certain: a write counts when the thread that does it has ended. Of one that is
-    under way then, the next life finds all or nothing. ``seen(host, records)`` is called at that moment, before anybody
-    else hears of them.
+    ``content`` is known to be durable. A write is durable when its thread finishes; recovery finds all or none of a
+    pending one. ``seen(host, records)`` is called when records become durable, before the writer is notified.
     """
 
     blocking = True
@@ -112,18 +111,18 @@ class _Witness:
         """Whether the disk fails when this log is written next."""
 
     def open(self, log):
-        """Stand before another object of the same log."""
+        """Wrap the instance that a restarted node has opened."""
         self._log = log
         return self
 
     def lose(self):
-        """The log is gone, with everything in it."""
+        """Simulate the loss of the whole log."""
         self.content, self._under_way = self._new(), ()
 
     # --- what a log has --------------------------------------------------------------------------
 
     def load(self):
-        """Load, and compare."""
+        """Load the stored data and check it against the expected state."""
         found = self._log.load()
         wrong = self.content.compare(found)
         if wrong is None:
@@ -133,12 +132,14 @@ class _Witness:
             for record in self._under_way:
                 after.write(record)
             if after.compare(found) is not None:
-                self._host.world.broke(Broken(f"{self._host.name} reads back {wrong}; or {self._under_way}"))
+                self._host.world.broke(
+                    InvariantViolation(f"{self._host.name} reads back {wrong}; or {self._under_way}")
+                )
         self._end(found)
         return found
 
     def write(self, records):
-        """Write, and remember it."""
+        """Write, and update the expected state."""
         self._wait()
         self._writes += 1
         self._under_way = tuple(records)
@@ -153,28 +154,26 @@ class _Witness:
         return self._writes >= self._every
 
     def checkpoint(self):
-        """Make the log shorter."""
         self._writes = 0
         self._wait()
         self._log.checkpoint()
         self._free = self._host.disk.done
 
     def close(self):
-        """Close."""
         self._log.close()
 
     def __repr__(self):
-        return f"<Witness of {self._log!r}>"
+        return f"<CheckedLog of {self._log!r}>"
 
     @property
     def was_slow(self):
-        """Whether it took so long lately that nobody could know what it has."""
+        """Return whether a recent write was slow enough to leave the log's content uncertain."""
         return self._host.world.now < self._slow_until
 
     # --- what is known ---------------------------------------------------------------------------
 
     def _wait(self):
-        """Two threads work on a log by turns: the simulation does a checkpoint at one stroke."""
+        """Serialize the two threads that use the log. Simulated checkpoints are atomic."""
         self._host.disk.wait(self._free)
 
     def _end(self, found=None):
@@ -184,7 +183,7 @@ class _Witness:
         self._host.world.at(self._free, self._done, self._host.lives, found)
 
     def _done(self, life, found):
-        """A thread has ended, if its process still lives: what it has written is durable."""
+        """Mark a finished thread's write as durable, if its process is still running."""
         if self._host.lives != life or not self._host.up:
             return
         records, self._under_way = self._under_way, ()
@@ -196,14 +195,14 @@ class _Witness:
         self._seen(self._host, records)
 
     def _opened(self, found):
-        """What ``found`` says of the opening is durable as well."""
+        """Record the opening of the log, as reported in ``found``, as durable."""
 
     def _enter(self, record):
-        """Compare a record that is durable with what is known."""
+        """Check a durable record against the ledger."""
         raise NotImplementedError
 
 
-class DecisionWitness(_Witness):
+class CheckedDecisionLog(_CheckedLog):
     """The log of a coordinator."""
 
     _new = _Decisions
@@ -218,10 +217,10 @@ class DecisionWitness(_Witness):
             case Finished(identity):
                 self._ledger.forget(identity)
             case Failed():
-                raise Broken(f"{self._host.name}: {record}")
+                raise InvariantViolation(f"{self._host.name}: {record}")
 
 
-class VoteWitness(_Witness):
+class CheckedVoteLog(_CheckedLog):
     """The log of a node's participants."""
 
     _new = _Votes
@@ -232,14 +231,14 @@ class VoteWitness(_Witness):
                 self._vote(actor, identity, state)
             case Applied(actor, identity):
                 if (actor, identity) not in self.content.votes:
-                    raise Broken(f"{actor} applies {identity} without a vote")
+                    raise InvariantViolation(f"{actor} applies {identity} without a vote")
                 self._ledger.apply(identity, actor, self.content.votes[actor, identity])
             case Undone(actor, identity):
                 self._ledger.undo(identity, actor)
 
     def _vote(self, actor, identity, state):
-        """Who has said yes has the actor alone, or with others that only read."""
+        """Check that a YES vote holds an exclusive lock, or a lock shared only among readers."""
         for (other, holder), theirs in self.content.votes.items():
             if other == actor and (state is not None or theirs is not None):
-                raise Broken(f"{actor} votes for {identity}, and {holder} has it")
+                raise InvariantViolation(f"{actor} votes for {identity} while {holder} holds its lock")
         self._ledger.vote(identity, actor)

@@ -1,4 +1,4 @@
-"""Those who move money, and remember what they were told."""
+"""Simulated clients that transfer money and report each outcome to the ledger."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from orbit_net.errors import (
     TransactionInDoubt,
     TransactionRefused,
 )
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Clients"]
 
@@ -52,7 +52,7 @@ class Clients:
         self._bank.world.after(self._random.expovariate(1 / self._every), self._ask)
 
     def end(self):
-        """Ask no more."""
+        """Stop issuing operations."""
         self._over = True
 
     def _ask(self):
@@ -65,7 +65,7 @@ class Clients:
             member.host.spawn(self.run, member, self._random.choice(self._kinds))
 
     async def run(self, member, kind):
-        """Do something, and compare how it ends."""
+        """Run an operation and check its outcome."""
         self.begun += 1
         number, name = self.begun, getattr(kind, "__name__", "crowd")
         self._open[number] = f"{name} on {member.host.name}"
@@ -77,19 +77,19 @@ class Clients:
         except _FAILURES as error:
             self._bank.world.say(f"{member.host.name}: {name} ends with", error)
         except TransactionError as error:
-            raise Broken(f"{member.host.name}: {name} ends with {error!r}") from error
+            raise InvariantViolation(f"{member.host.name}: {name} ends with {error!r}") from error
         finally:
             del self._open[number]
 
     def check(self):
-        """Everybody has had an answer."""
+        """Check that no request is still pending."""
         if self._open:
-            raise Broken(f"somebody waits for an answer that can be known: {self._open}")
+            raise InvariantViolation(f"requests are stuck: {self._open}")
 
     # --- transactions ----------------------------------------------------------------------------
 
     async def _attempt(self, member, plan, within=None):
-        """Make attempts, and compare how each ends."""
+        """Retry a transaction, checking the outcome of each attempt."""
         identity, within = None, within or self._random.choice([0.001, 1.0, 5.0])
         try:
             async for attempt in member.coordinator.attempts(within=within):
@@ -104,7 +104,7 @@ class Clients:
                     self.committed += 1
         except TransactionInDoubt:
             if member.host.up and member.serving and not member.decisions.was_slow:
-                raise Broken(f"{member.host.name} does not know how {identity} ends") from None
+                raise InvariantViolation(f"{member.host.name} does not know how {identity} ends") from None
             raise
         except _FAILURES:
             if identity is not None and member.host.up:  # else nobody hears it: the process is being thrown away
@@ -143,7 +143,7 @@ class Clients:
         await self._attempt(member, plan)
 
     async def share(self, member):
-        """Move half of what is there, if a third account says so."""
+        """Transfer half of a balance, conditional on a third account."""
         source, target, *others = self._accounts(3)
 
         async def plan(transaction):
@@ -167,11 +167,11 @@ class Clients:
         await self._attempt(member, plan, accounts and 20.0)
 
     async def touch(self, member, accounts=None):
-        """Change two accounts, and not what is in them: nothing but a lock can be in the way."""
+        """Write two accounts without changing their balances, so that only a lock can prevent the commit."""
         await self.there_and_back(member, amount=0, accounts=accounts)
 
     async def leave(self, member):
-        """Begin a transfer and think better of it: in the block, or while it commits."""
+        """Start a transfer and abandon it, before or during the commit."""
         if self._random.random() < 0.3:
             with suppress(LookupError):
                 async with member.coordinator.transaction() as transaction:
@@ -186,7 +186,7 @@ class Clients:
     # --- reading ---------------------------------------------------------------------------------
 
     async def snapshot(self, member):
-        """Read several accounts at one moment."""
+        """Read several accounts atomically."""
         accounts = self._accounts(len(self._bank.accounts))
         since = len(self._ledger.decisions)
         states = await member.coordinator.snapshot(accounts, within=self._random.choice([0.001, 5.0]))
@@ -194,7 +194,7 @@ class Clients:
         self.snapshots += 1
 
     async def look(self, member):
-        """Read an account as it is here, outside of any transaction."""
+        """Read a local account outside any transaction."""
         account = self._random.choice(member.accounts)
         since = self._ledger.reached[account]
         self._ledger.read(account, member.participants.state(account), since, durable=False)

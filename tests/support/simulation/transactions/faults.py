@@ -1,4 +1,4 @@
-"""Bad luck that knows what a transaction is: when it hurts most, and what it cannot do without."""
+"""Faults aimed at the critical points and the logs of two-phase commit."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from pathlib import Path
 from orbit_net._cluster.transactions.core.records import Applied, Decided, Finished, Undone, Voted
 from support.simulation.disk import Pace
 
-__all__ = ["Troubles"]
+__all__ = ["TransactionFaults"]
 
 
-class Troubles:
+class TransactionFaults:
     """``kinds`` are for :class:`~support.simulation.faults.Faults`."""
 
     def __init__(self, bank):
@@ -34,7 +34,7 @@ class Troubles:
         return self._random.choice(list(self._bank.members.values()))
 
     def stop(self):
-        """Let a node end in good order; it comes again."""
+        """Shut a node down gracefully; it restarts later."""
         member = self._member()
         if member.serving:
             self._bank.world.say(f"{member.host.name} stops")
@@ -43,11 +43,11 @@ class Troubles:
     # --- ambushes --------------------------------------------------------------------------------
 
     def lie_in_wait(self):
-        """Strike when a node has made a record of some kind durable, before anybody hears of it."""
+        """Arm a fault that fires when a record of some kind is durable but not yet announced."""
         self._waits_for = self._random.choice([Decided, Decided, Voted, Voted, Applied, Finished, Undone])
 
     def ambush(self, host, records):
-        """Records are durable: hit the node that has them, or the coordinator of their transaction."""
+        """Fire an armed fault at the node that wrote the records, or at their coordinator."""
         record = next((record for record in records if isinstance(record, self._waits_for)), None)
         if record is None:
             return
@@ -64,7 +64,7 @@ class Troubles:
         self._random.choice([member.decisions, member.votes]).doomed = True
 
     def end(self):
-        """Wait no more."""
+        """Disarm pending faults."""
         self._waits_for = ()
         for member in self._bank.members.values():
             member.decisions.doomed = member.votes.doomed = False
@@ -72,11 +72,11 @@ class Troubles:
     # --- disks -----------------------------------------------------------------------------------
 
     def hang(self):
-        """Let a disk take longer for a write than anybody waits before he says something again."""
+        """Stall a disk write for longer than the retransmission interval."""
         self._member().host.disk.pace = Pace(sync=self._random.choice([0.3, 1.0]))
 
     def lose_decisions(self):
-        """Let a coordinator come back without its log. Only an operator knows what was in it: he asks everybody."""
+        """Restart a coordinator without its log, so that an operator must resolve its transactions."""
         if self._random.random() < 0.5:
             self._lose_decisions(self._member().host)
 

@@ -1,4 +1,4 @@
-"""What is known of all transactions since the beginning, and what must hold of them."""
+"""The global history of transactions, and its safety invariants."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from orbit_net.transactions import (
     Vote,
     VoteKind,
 )
-from support.simulation.broken import Broken
 from support.simulation.transactions.accounts import INITIAL
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Ledger"]
 
@@ -29,11 +29,10 @@ class _Decision:
 
 
 class Ledger:
-    """Each method compares something new with all that is known; raises :class:`Broken`.
+    """Checks each event against a sequential model. Raises :class:`InvariantViolation`.
 
-    The model is one account book, in which each transaction is entered whole at the moment when its decision is
-    durable: all of its participants are locked then, so what they have, read and get must be what the book says. That
-    is strict serializability.
+    The model applies each transaction atomically when its decision becomes durable. All participants are locked then,
+    so their reads and writes must match the model. This verifies strict serializability.
     """
 
     def __init__(self, accounts):
@@ -61,25 +60,27 @@ class Ledger:
     # --- what is written -------------------------------------------------------------------------
 
     def vote(self, identity, account):
-        """A yes is durable."""
+        """Record a durable YES vote."""
         if account in self.applied.get(identity, ()):
-            raise Broken(f"{account} votes for {identity}, which it has applied")
+            raise InvariantViolation(f"{account} votes for {identity}, which it has applied")
         self.voted.add((account, identity))
 
     def decide(self, identity, participants):
-        """A decision to commit is durable."""
+        """Record a durable commit decision."""
         if identity in self.decisions:
-            raise Broken(f"{identity} is decided twice")
+            raise InvariantViolation(f"{identity} is decided twice")
         if identity in self.aborted:
-            raise Broken(f"{identity} is decided to commit, and somebody was told that it is aborted")
+            raise InvariantViolation(f"{identity} is committed, but was reported as aborted")
         operations, reads = self.operations.get(identity, ()), self.reads.get(identity, {})
         missing = ({account for account, _ in operations} | reads.keys()) ^ set(participants)
         if missing and (operations or reads):
-            raise Broken(f"{identity} is decided without {missing}")
+            raise InvariantViolation(f"{identity} is decided without {missing}")
         before = {account: self.state(account) for account in participants}
         for account, state in reads.items():
             if before[account] != state:
-                raise Broken(f"{identity} has read {state} of {account}, which is {before[account]} when it commits")
+                raise InvariantViolation(
+                    f"{identity} has read {state} of {account}, which is {before[account]} when it commits"
+                )
         after = dict(before)
         for account, amount in operations:
             balance, changes = after[account]
@@ -90,55 +91,57 @@ class Ledger:
             if state != before[account]:
                 self.history[account].append(state)
             if state[0] < 0:
-                raise Broken(f"{identity} takes more from {account} than it has: {state}")
+                raise InvariantViolation(f"{identity} overdraws {account}: {state}")
 
     def forget(self, identity):
-        """A coordinator will not tell a decision any more."""
+        """Check that a coordinator may discard a decision."""
         if missing := self.missing(identity):
-            raise Broken(f"{identity} is forgotten before {missing} have carried it out")
+            raise InvariantViolation(f"{identity} is discarded before {missing} applied it")
 
     def missing(self, identity):
-        """Return who has not carried out a decision."""
+        """Return the participants that have not applied a decision."""
         return self.decisions[identity].after.keys() - self.applied[identity]
 
     def apply(self, identity, account, state):
-        """An account has durably carried out a decision; ``state`` is what it has now, None if it was only read."""
+        """Record that an account durably applied a decision. ``state`` is None for a read-only participant."""
         decision = self.decisions.get(identity)
         if decision is None:
-            raise Broken(f"{account} applies {identity}, which is not decided")
+            raise InvariantViolation(f"{account} applies {identity}, which is not decided")
         if account in self.applied[identity]:
-            raise Broken(f"{account} applies {identity} twice")
+            raise InvariantViolation(f"{account} applies {identity} twice")
         expected = decision.after[account]
         if state is None and expected != decision.before[account]:
-            raise Broken(f"{account} takes {identity} for a reader")
+            raise InvariantViolation(f"{account} treats {identity} as read-only")
         if state is not None and json.loads(state) != expected:
-            raise Broken(f"{account} has {state} after {identity}, which is not what was decided: {expected}")
+            raise InvariantViolation(
+                f"{account} has {state} after {identity}, which is not what was decided: {expected}"
+            )
         self.applied[identity].add(account)
         self.reached[account] = max(self.reached[account], expected[1])
 
     def undo(self, identity, account):
-        """An account has dropped what it had voted for."""
+        """Check an account's rollback of a prepared transaction."""
         if identity in self.decisions:
-            raise Broken(f"{account} undoes {identity}, which is decided to commit")
+            raise InvariantViolation(f"{account} rolls back the committed {identity}")
 
     # --- what is said ----------------------------------------------------------------------------
 
     def say(self, message):
-        """A message leaves a node."""
+        """Check an outgoing message against the history."""
         identity = message.transaction_id
         applied = self.applied.get(identity, ())
         match message:
             case Vote(participant=account, vote=vote) if vote.kind is VoteKind.YES:
                 if (account, identity) not in self.voted:
-                    raise Broken(f"{account} says yes to {identity} before that is durable")
+                    raise InvariantViolation(f"{account} sent YES for {identity} before the vote was durable")
             case Vote(participant=account, vote=vote) if identity in self.decisions and account not in applied:
-                raise Broken(f"{account} says {vote} to {identity}, which is decided to commit")
+                raise InvariantViolation(f"{account} votes {vote} on the committed {identity}")
             case Commit() if identity not in self.decisions:
-                raise Broken(f"{identity} is told to commit before that is durable")
+                raise InvariantViolation(f"Commit was sent for {identity} before the decision was durable")
             case StatusResponse(state=state) if state.kind.commits and identity not in self.decisions:
-                raise Broken(f"{identity} is said to be {state} before that is durable")
+                raise InvariantViolation(f"{identity} was reported as {state} before that was durable")
             case StatusResponse(state=state) if state.kind is StateKind.FAILED:
-                raise Broken(f"{identity} is {state}")
+                raise InvariantViolation(f"{identity} is {state}")
             case Abort():
                 self.abort(identity)
             case StatusResponse(state=state) if state.kind.aborts:
@@ -146,51 +149,55 @@ class Ledger:
             case Acknowledge(participant=account, success=success, error=error):
                 # What is aborted is acknowledged at once. Who refuses an abort has committed.
                 if account not in applied and (not success or identity in self.decisions):
-                    raise Broken(f"{account} acknowledges {identity}, and has not carried it out: {error}")
+                    raise InvariantViolation(f"{account} acknowledged {identity} without applying it: {error}")
 
     def abort(self, identity):
-        """Somebody is told that it is aborted. A commit may be taken for that when nobody is left to hear of it."""
+        """Record a reported abort. A commit may be presumed aborted once no participant needs the decision."""
         if identity not in self.decisions:
             self.aborted.add(identity)
         elif missing := self.missing(identity):
-            raise Broken(f"{identity} is decided to commit, and is said to be aborted; {missing} may hear it")
+            raise InvariantViolation(
+                f"{identity} is committed, but was reported as aborted before {missing} applied it"
+            )
 
     # --- what owners hear ------------------------------------------------------------------------
 
     def committed(self, identity, state):
-        """An owner is told that its transaction commits."""
+        """Check a commit reported to the client."""
         if identity not in self.decisions:
-            raise Broken(f"the owner of {identity} hears {state}, which is not durable")
+            raise InvariantViolation(f"the client of {identity} received {state}, which is not durable")
         if state.kind is StateKind.COMMITTED and (missing := self.missing(identity)):
-            raise Broken(f"the owner of {identity} hears {state}, and {missing} have not carried it out")
+            raise InvariantViolation(f"the client of {identity} received {state} before {missing} applied it")
 
     def given_up(self, identity):
-        """An owner is told that nothing of it takes effect."""
+        """Check an abort reported to the client."""
         if identity in self.decisions:
-            raise Broken(f"{identity} is decided to commit, and its owner hears that it is aborted")
+            raise InvariantViolation(f"{identity} is committed, but was reported as aborted")
         self.aborted.add(identity)
 
     def read(self, account, state, since, *, durable):
-        """Somebody has read an account, of which ``since`` changes were durable before."""
+        """Check a read that started after ``since`` changes of the account were durable."""
         now = self.reached[account] if durable else self.state(account)[1]
         if state not in self.history[account] or not since <= state[1] <= now:
-            raise Broken(f"{account} was read as {state}, and had had {since} to {now} changes")
+            raise InvariantViolation(f"{account} was read as {state}, and had had {since} to {now} changes")
 
     def snapshot(self, states, since):
-        """Somebody has read several accounts at one moment, after the first ``since`` decisions."""
+        """Check a snapshot read that started after the first ``since`` decisions."""
         later = list(self.decisions.values())[since:]
         if not any(decision.before == states for decision in later):
-            raise Broken(f"a snapshot has {states}, which was never so")
+            raise InvariantViolation(f"inconsistent snapshot: {states}")
 
     # --- the end ---------------------------------------------------------------------------------
 
     def close(self, states):
-        """With all faults over, everybody has carried out all decisions, and the money is there."""
+        """Check at the end that all decisions are applied and that money is conserved."""
         for identity in self.decisions:
             if missing := self.missing(identity):
-                raise Broken(f"{identity} is decided, and {missing} have not carried it out")
+                raise InvariantViolation(f"{identity} is decided, but {missing} have not applied it")
         for account, state in states.items():
             if state != self.state(account):
-                raise Broken(f"{account} has {state}, and the transactions make {self.state(account)}")
+                raise InvariantViolation(f"{account} has {state}, expected {self.state(account)}")
         if sum(balance for balance, _ in states.values()) != self.money:
-            raise Broken(f"of {self.money} there is {sum(balance for balance, _ in states.values())}")
+            raise InvariantViolation(
+                f"the total is {sum(balance for balance, _ in states.values())}, expected {self.money}"
+            )

@@ -1,4 +1,4 @@
-"""One node: a host, and the coordinator and the participants that live on it."""
+"""A simulated transaction node: a host with a coordinator and participants."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from orbit_net.transactions import (
     TransactionCoordinator,
     TransactionService,
 )
-from support.simulation.broken import Broken
 from support.simulation.transactions.accounts import Account, account
 from support.simulation.transactions.calls import Calls
-from support.simulation.transactions.checked_logs import DecisionWitness, VoteWitness
+from support.simulation.transactions.checked_logs import CheckedDecisionLog, CheckedVoteLog
 from support.simulation.transactions.streams import pool_of, serving
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Member"]
 
@@ -33,7 +33,7 @@ _SEGMENT = 4_000
 
 
 class Member:
-    """``coordinator`` and ``participants`` are those of the present life, None before they have read their logs."""
+    """A cluster member. ``coordinator`` and ``participants`` are None until they have recovered their logs."""
 
     def __init__(self, bank, host, *, old):
         self.bank = bank
@@ -41,11 +41,11 @@ class Member:
         self.id = NodeId(host.name)
         self.accounts = [account(host.name, number) for number in range(bank.variant.accounts)]
         every = bank.variant.checkpoint
-        self.decisions = DecisionWitness(host, bank.ledger, every, bank.troubles.ambush)
-        self.votes = VoteWitness(host, bank.ledger, every, bank.troubles.ambush)
+        self.decisions = CheckedDecisionLog(host, bank.ledger, every, bank.troubles.ambush)
+        self.votes = CheckedVoteLog(host, bank.ledger, every, bank.troubles.ambush)
         self.coordinator = self.participants = None
         self.stop = None
-        """Set it for an end in good order."""
+        """Set it for an end gracefully."""
         self.logs = 1
         """How many logs the coordinator has had."""
         self.rotten = None
@@ -54,13 +54,11 @@ class Member:
 
     @property
     def serving(self):
-        """Whether it takes part."""
         return self.coordinator is not None and self.coordinator.serving and self.participants.serving
 
     # --- life ------------------------------------------------------------------------------------
 
     def boot(self):
-        """Start the process."""
         self.coordinator = self.participants = None
         self.host.boot(self._live)
 
@@ -101,20 +99,22 @@ class Member:
                         await self.stop.wait()
                 error = coordinator.failure or participants.failure
                 calls.serve(None)
-                await self._check_told(*(side for side in (coordinator, participants) if side.failure is not None))
-            await self._check_told(coordinator, participants)
+                await self._check_no_waiters(
+                    *(side for side in (coordinator, participants) if side.failure is not None)
+                )
+            await self._check_no_waiters(coordinator, participants)
         except Exception as raised:  # noqa: BLE001 - the bank knows what may happen
             error = raised
         if self.host.up:  # else it was thrown away in the middle, and this is its way out
             bank.world.after(0, bank.ended, self, error)
 
-    async def _check_told(self, *sides):
-        """Nobody waits for what has failed or stopped."""
+    async def _check_no_waiters(self, *sides):
+        """Check that a failed or stopped component has woken all its waiters."""
         await anyio.sleep(0.01)
         for side in sides:
             waiting = [getattr(side, "_waiters", {}), getattr(side, "_calls", {}), side._driver._journal._waiting]
             if any(waiting):
-                raise Broken(f"{side!r} has not told all who wait: {waiting}")
+                raise InvariantViolation(f"{side!r} has not woken all waiters: {waiting}")
 
     def _open(self, kind, name):
         log = kind(Path("/") / name, files=self.host.disk, random=self._chance())
@@ -125,9 +125,9 @@ class Member:
         return Random(self.bank.world.random.random())
 
     def heal(self, error):
-        """Do what an operator does about damage: bring the bit back, or begin another log of decisions.
+        """Repair corruption as an operator would: restore the bit, or start a new decision log.
 
-        Return whether it was that.
+        Return whether corruption was the cause.
         """
         if self.rotten is None or not isinstance(error, StorageCorrupted):
             return False
@@ -140,20 +140,20 @@ class Member:
         return True
 
     def leaves_in_doubt(self, identity):
-        """Whether it will never say how a transaction ends: its log is gone, or it is over on a node of Orbit-RS."""
+        """Return whether the outcome will never be reported: the log is lost, or an Orbit-RS node has finished."""
         if identity.log_id != self.decisions.content.log_id:
             return True
         return self._old and self.serving and identity not in self.coordinator._core.transactions
 
     def lose_decisions(self):
-        """Begin another log at the next start."""
+        """Use a new decision log after the next restart."""
         self.logs += 1
         self.decisions.lose()
 
     # --- what it says ----------------------------------------------------------------------------
 
     def _look_at(self, packet):
-        """Look at the messages in a request or a response before it leaves."""
+        """Check the messages in an outgoing request or response."""
         replies = [getattr(packet, "message", None), getattr(packet, "reply", None)]
         replies += [result.reply for result in getattr(packet, "results", ())]
         for reply in replies:
@@ -161,14 +161,14 @@ class Member:
                 self._hear(TransactionMessageConverter.from_proto(reply))
 
     def _hear(self, message):
-        """Compare a message that leaves with all that is known."""
+        """Check an outgoing message against the history."""
         try:
             self.bank.ledger.say(message)
-        except Broken as error:
+        except InvariantViolation as error:
             self.bank.world.broke(error)
 
     def idle(self):
-        """Return what is not over here, or an empty text."""
+        """Describe the node's unfinished work, or return an empty string."""
         if not self.serving:
             return f"{self.host.name} does not serve"
         left = []

@@ -1,8 +1,8 @@
-"""Simulates seed after seed, and says how to repeat the one that breaks."""
+"""Run the transaction simulation over a range of seeds, and print how to reproduce a failure."""
 
 from __future__ import annotations
 
-from support.simulation.runs import command, retold, run_seeds
+from support.simulation.runs import annotate_failure, command, run_seeds
 from support.simulation.transactions.bank import Bank
 
 __all__ = ["main", "run", "simulate"]
@@ -12,8 +12,8 @@ TRANSACTIONS = 100
 
 
 def simulate(seed, transactions=TRANSACTIONS):
-    """Run one bank and return it; raises what breaks, with the end of the story and how to repeat it."""
-    with Bank(seed) as bank, retold(bank.world, f"replay: make sim-tx SEED={seed} RUNS=1"):
+    """Simulate one seed and return the cluster. Exceptions carry the trace and a replay command."""
+    with Bank(seed) as bank, annotate_failure(bank.world, f"replay: make sim-tx SEED={seed} RUNS=1"):
         bank.run(transactions)
         return bank
 
@@ -30,13 +30,13 @@ def _count(bank):
 def run(seed, runs, say=print):
     """Run ``runs`` seeds from ``seed`` on; return whether everything held."""
     summary = (
-        "{begun:,} clients, {committed:,} commits, {snapshots:,} snapshots, {lives:,} lives of nodes; money conserved, "
+        "{begun:,} clients, {committed:,} commits, {snapshots:,} snapshots, {lives:,} node starts; money conserved, "
         "all agreed, nothing forgotten or in doubt"
     )
     return run_seeds(simulate, _count, summary, seed, runs, say)
 
 
 def main(arguments=None):
-    """Return 0, or 1 when something did not hold."""
+    """Return the exit status: 1 if an invariant was violated, else 0."""
     meaning = f"banks, with {TRANSACTIONS} transactions each"
-    return command(run, "Simulate distributed transactions in bad conditions.", "runs", 100, meaning, arguments)
+    return command(run, "Simulate distributed transactions with fault injection.", "runs", 100, meaning, arguments)

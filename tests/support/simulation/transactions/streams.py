@@ -1,4 +1,4 @@
-"""The streams between nodes, by real channels and servers, and somebody who hears what is said on them."""
+"""Streams between simulated nodes over real channels and servers, with a hook that sees each message."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ __all__ = ["pool_of", "serving"]
 
 
 class _Listener:
-    """What was asked by one stream, so that an answer that is only a number can be understood."""
+    """Tracks one stream's requests, to decode responses that carry only a request number."""
 
     def __init__(self, say):
         self._say = say
         self._asked = {}
 
     async def on_requests(self, frame):
-        """Take in what is asked, and tell it."""
+        """Record requests and pass them to the hook."""
         for request in frame.requests:
             message = TransactionMessageConverter.from_proto(request.message)
             self._asked[request.number] = message, _actors(message, request.targets)
@@ -40,7 +40,7 @@ class _Listener:
         return frame
 
     async def on_answers(self, frame):
-        """Tell what is answered."""
+        """Pass responses to the hook."""
         for number in frame.done:
             message, actors = self._asked[number]
             for actor in actors:
@@ -62,7 +62,7 @@ def _actors(message, targets):
 
 
 def pool_of(host, config, say, random):
-    """Return the pool of a node's streams; ``say(message)`` hears each message before it leaves."""
+    """Return a node's stream pool. ``say(message)`` is called before each message is sent."""
 
     async def listen(call, following):
         call.on_send(_Listener(say).on_requests)

@@ -1,4 +1,4 @@
-"""What kind of nodes a seed makes, and what kind of bad luck."""
+"""The node and fault parameters of the transaction simulation, derived from a seed."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _TRANSPORT = TransportConfig(request_timeout=1.5, retry_attempts=2)
 
 @dataclass(frozen=True)
 class Variant:
-    """``pace`` is the time between two transactions on average, ``trouble`` that between two faults, in seconds.
+    """Parameters of a run. ``pace`` and ``trouble`` are the mean seconds between transactions and between faults.
 
-    ``old`` is how many nodes answer as those of Orbit-RS do; with ``exchanges`` the others use streams.
-    Each log has a checkpoint after ``checkpoint`` writes.
+    ``old`` nodes respond as Orbit-RS does; with ``exchanges`` the others use streams. Each log is checkpointed after
+    ``checkpoint`` writes.
     """
 
     nodes: int = 3
@@ -38,7 +38,7 @@ class Variant:
 
     @classmethod
     def of(cls, random):
-        """Draw one."""
+        """Generate a random variant."""
         return cls(
             nodes=random.choice([2, 3, 3, 4]),
             accounts=random.choice([1, 2, 5]),

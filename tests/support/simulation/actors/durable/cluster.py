@@ -12,9 +12,9 @@ from support.simulation.actors.cluster import Cluster
 from support.simulation.actors.durable.ledger import Ledger
 from support.simulation.actors.durable.store import RemoteStore
 from support.simulation.actors.durable.wallet import Wallet
-from support.simulation.actors.faults import Troubles
+from support.simulation.actors.faults import ActorFaults
 from support.simulation.actors.member import Member
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["DurableCluster"]
 
@@ -104,7 +104,7 @@ class WalletClients(Clients):
             await anyio.sleep(0.4)
 
 
-class StoreTroubles(Troubles):
+class StoreFaults(ActorFaults):
     """Adds store outages and the loss of all nodes. Wall clocks step by a second, so that reminders stay due."""
 
     def __init__(self, cluster):
@@ -112,7 +112,6 @@ class StoreTroubles(Troubles):
         self.kinds = (*self.kinds, self.lose_store, self.lose_store, self.kill_all, self.reset, self.reset)
 
     def step_wall(self):
-        """Set a wall clock."""
         self._host().clock.step_wall(self._random.choice([-1, 1]))
 
     def lose_store(self):
@@ -121,7 +120,6 @@ class StoreTroubles(Troubles):
         self._cluster.database.down_until = self.world.now + self._span() / 2
 
     def kill_all(self):
-        """Kill all nodes."""
         for member in self._cluster.members.values():
             if member.host.up:
                 self.kill(member.host)
@@ -130,7 +128,7 @@ class StoreTroubles(Troubles):
 class DurableCluster(Cluster):
     """Nodes with leases that share one store."""
 
-    member_class, clients_class, troubles_class = WalletMember, WalletClients, StoreTroubles
+    member_class, clients_class, faults_class = WalletMember, WalletClients, StoreFaults
 
     def _set_up_storage(self):
         self.ledger = Ledger(self.world)
@@ -141,7 +139,7 @@ class DurableCluster(Cluster):
         world, members = self.world, list(self.members.values())
         world.run(world.now + 60, when=lambda: not self.ledger.unfired())
         if unfired := self.ledger.unfired():
-            raise Broken(f"reminders were lost: {unfired}")
+            raise InvariantViolation(f"reminders were lost: {unfired}")
         for kind in ("pay", "read", "watch"):
             operations = [
                 self.clients.ask(members[key % len(members)], kind, key=str(key), timeout=30.0)
@@ -150,7 +148,7 @@ class DurableCluster(Cluster):
             world.run(world.now + 31, when=lambda all_=operations: all(one.returned is not None for one in all_))
             for one in operations:
                 if one.returned is None or one.outcome is not None:
-                    raise Broken(f"after the last fault, {one} fails")
+                    raise InvariantViolation(f"after the last fault, {one} fails")
 
     def count(self):
         """Return the figures of this run."""

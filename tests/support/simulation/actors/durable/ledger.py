@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from orbit_net._cluster.state.ids import reference_of
-from support.simulation.broken import Broken
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["Ledger"]
 
@@ -24,7 +24,7 @@ class Ledger:
 
     def _require(self, holds, text):
         if not holds:
-            self._world.broke(Broken(text))
+            self._world.broke(InvariantViolation(text))
 
     def committed(self, writes):
         """Check a commit: entries are only appended, once each, and the total stays zero."""

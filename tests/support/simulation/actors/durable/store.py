@@ -30,7 +30,6 @@ class RemoteStore:
         self._committed = committed
 
     async def load(self, actor):
-        """Return a record."""
         return await self._request(lambda: self.memory.records.get(actor), StorageError, StorageError)
 
     async def commit(self, writes):
