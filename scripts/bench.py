@@ -9,6 +9,6 @@ from pathlib import Path
 from benchmarks.command import main
 
 if __name__ == "__main__":
-    # the tree this file stands in is measured, installed or not; the workers look there first as well
+    # measure this source tree, not an installed copy
     sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
     sys.exit(main())

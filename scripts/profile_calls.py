@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 if __name__ == "__main__":
-    # the tree this file stands in is measured, installed or not
+    # measure this source tree, not an installed copy
     sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
     from benchmarks.profile import main
 

@@ -38,7 +38,7 @@ class Connection:
 
 
 class Runtime(Protocol):
-    """What a module under `benchmarks.peers` provides."""
+    """The interface of a module under `benchmarks.peers`."""
 
     def connect(self, address: str) -> AbstractAsyncContextManager[Connection]:
         """Connect to the ``host:port`` that `serve` gave."""

@@ -23,7 +23,7 @@ from .peers.orbit import Echo, EchoStub, Raw
 
 _CALLS = 2_000
 _AT_ONCE = 64
-"""Connections or calls that are begun at a time where their number is not what is measured."""
+"""Concurrency of connections or calls, where it is not the measured variable."""
 _SETTINGS = ServerSettings(
     connections=ConnectionLimits(total=100_000, per_peer=100_000),
     max_concurrent_streams=20_000,

@@ -34,7 +34,7 @@ class Worker:
     ) -> None:
         self._name = " ".join(arguments)
         self._errors: IO[str] = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115
-        # this tree before anything installed: what stands here is what is measured
+        # measure this source tree, not an installed copy
         paths = [str(_SCRIPTS), str(_SCRIPTS.parent), os.environ.get("PYTHONPATH", "")]
         self._process = subprocess.Popen(
             [interpreter, *command, *arguments],

@@ -128,5 +128,5 @@ async def run(name: str, host: str, etcd: str, folder: str) -> None:
 
 if __name__ == "__main__":
     backend, *arguments = sys.argv[1:]
-    logging.getLogger("orbit_net").setLevel(logging.CRITICAL)  # it would tell of what is done to it
+    logging.getLogger("orbit_net").setLevel(logging.CRITICAL)  # injected faults would flood the log
     anyio.run(run, *arguments, backend=backend)

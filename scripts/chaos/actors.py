@@ -109,7 +109,7 @@ class Writers:
             try:
                 answer = await self._cluster.invoke(node, key, "write", page, timeout=10.0)
             except RpcError:
-                continue  # the node stands still
+                continue  # the node is paused
             if "value" in answer:
                 self.acknowledged[key].add(page)
             else:
@@ -230,7 +230,7 @@ async def circle(trial: Trial) -> Outcome:
             if "is itself waiting for this call" not in answer.get("error", ""):
                 wrong.append(f"{one} → {other} → {one} ended in {answer}")
             if "value" not in await cluster.invoke("c", one, "walk", []):
-                wrong.append(f"{one} answers nobody afterwards")
+                wrong.append(f"{one} is unresponsive afterwards")
     if not circles:
         wrong.append("no two actors were on two nodes")
     return Outcome(f"{circles} call cycles over two nodes, rejected within {longest * 1000:.0f} ms", wrong)

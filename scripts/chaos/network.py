@@ -44,7 +44,7 @@ class Network:
     def __init__(self, names: Sequence[str], *, seed: int = 1) -> None:
         self.hosts: dict[str, str] = {name: f"10.0.0.{number}" for number, name in enumerate(names, 1)}
         self.delay = (0.0, 0.0)
-        """The least and the most seconds that a packet takes, by chance."""
+        """Minimum and maximum of the random packet delay, in seconds."""
         self.loss = 0.0
         """The share of the packets that are lost."""
         self._cuts: set[frozenset[bytes]] = set()

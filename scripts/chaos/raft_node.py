@@ -60,7 +60,7 @@ def main() -> None:
             store.values[f"old-{number}"] = f"a value that has been there for a long time: {number}"
     config = RaftConfig(core=CoreConfig(lease_reads=LEASE_READS in conditions))
     hosts = dict(other.split("=") for other in others)
-    logging.getLogger("orbit_net").setLevel(logging.CRITICAL)  # it would tell of what is done to it
+    logging.getLogger("orbit_net").setLevel(logging.CRITICAL)  # injected faults would flood the log
     anyio.run(run, name, hosts, entry, storage, store, config, backend=backend)
 
 

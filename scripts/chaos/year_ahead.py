@@ -31,7 +31,7 @@ class Clock:
 
 if __name__ == "__main__":
     clock = Clock()
-    time.time = clock  # before anybody imports it
+    time.time = clock  # before any module imports it
     signal.signal(signal.SIGUSR1, clock.set)
     signal.signal(signal.SIGUSR2, clock.set)
     del sys.argv[0]

@@ -48,7 +48,7 @@ def _run(runner: Runner) -> tuple[int, str]:
     """Return the runner's exit code and what it printed."""
     out = _FOLDER / "results"
     out.mkdir(exist_ok=True)
-    # Recommended cases count like required ones; what fails and why that is right stands in the list.
+    # Recommended cases count as required; the list has the expected failures with reasons.
     options = ["--enforce_recommended", "--maximum_edition", "2023", "--failure_list", str(_known_failures(out))]
     command = [*runner.command, *options, "--output_dir", str(out), str(_testee_program())]
     ran = subprocess.run(command, check=False, capture_output=True, text=True, timeout=_SECONDS, cwd=out)

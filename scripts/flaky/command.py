@@ -77,7 +77,7 @@ def run(root: Path, options: argparse.Namespace, seed: int) -> tuple[list[str], 
             with Stops(tests.pid, options.stop, Random(seed)):
                 tests.wait()
         failed, counted = read(report)
-        # One that was interrupted, or broke down, has told of no failure, and has not run all tests either.
+        # An interrupted or crashed run reports no failure, but has not run all tests.
         if tests.returncode and counted and not failed:
             failed = [f"pytest exited with {tests.returncode}"]
         if (failed or not counted) and options.keep is not None:

@@ -61,7 +61,7 @@ class TunnelProxy:
         host, port = self.routes.get(authority) or next(iter(self.routes.values()))
         async with await anyio.connect_tcp(host, port) as server:
             if self.glue:
-                # The other end speaks first here: it was told that a client is there.
+                # The server sends first, as soon as it accepts the connection.
                 await client.send(self.answer + await server.receive())
             elif self.bytewise:
                 for byte in self.answer:

@@ -108,7 +108,7 @@ class Etcd:
 
 @asynccontextmanager
 async def etcd(members=1, *, ready=True, extra=()):
-    """Run a cluster of so many members."""
+    """Run a cluster of ``members`` servers."""
     ports = free_ports(2 * members)
     peers = {f"m{index}": ports[members + index] for index in range(members)}
     with tempfile.TemporaryDirectory(prefix="orbit-etcd-", ignore_cleanup_errors=True) as folder:

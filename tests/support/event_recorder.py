@@ -38,7 +38,7 @@ class Witness:
         return [self.story(event.call) for event in self.of(CallStarted, side="client")]
 
     def open(self):
-        """Return the numbers of the calls that have begun and not ended."""
+        """Return the numbers of the calls in progress."""
         return {event.call for event in self.of(CallStarted)} - {event.call for event in self.of(CallEnded)}
 
     def check(self):

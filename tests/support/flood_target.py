@@ -47,7 +47,7 @@ class Victim:
         raise AssertionError(name)
 
     def forget_peak(self):
-        """Begin a new measurement of the peak."""
+        """Reset the peak memory measurement."""
         (self._proc / "clear_refs").write_text("5")
 
     def sockets(self):

@@ -15,7 +15,7 @@ from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
 
 CLIENT = (("grpc.initial_reconnect_backoff_ms", 50), ("grpc.use_local_subchannel_pool", 1))
-"""Connect again at once; and share no connection with another test."""
+"""Reconnect immediately, and share no connection with another test."""
 SERVER = (("grpc.so_reuseport", 1),)
 """Let another server listen on the same port."""
 

@@ -23,7 +23,7 @@ class H2Call:
         self._buffer = b""
 
     def arrive(self, data):
-        """Take a payload apart into messages."""
+        """Split a payload into messages."""
         self._buffer += data
         while len(self._buffer) >= 5:
             _, length = unpack(">BI", self._buffer[:5])
@@ -58,7 +58,7 @@ class H2Peer:
         self.pongs = 0
 
     def receive(self, data):
-        """Take bytes of the other end."""
+        """Process bytes from the peer."""
         for event in self.conn.receive_data(data):
             match event:
                 case h2.events.RequestReceived() | h2.events.ResponseReceived():
@@ -95,7 +95,7 @@ class H2Peer:
             self.conn.increment_flow_control_window(65_535, stream_id)
 
     def open(self, headers):
-        """Begin a request."""
+        """Start a request."""
         stream_id = self.conn.get_next_available_stream_id()
         self.calls[stream_id] = H2Call()
         self.conn.send_headers(stream_id, headers)

@@ -14,7 +14,7 @@ from support.raftmembers import stand
 from support.settle import until
 
 CONFIG = RaftConfig(election_timeout=(4.0, 8.0), heartbeat_interval=0.2, tick=0.1, proposal_timeout=20.0)
-"""Nobody loses leadership on a machine that is overloaded; tests say who stands for election."""
+"""Long timeouts keep leaders stable on an overloaded machine; tests start elections explicitly."""
 
 
 class Wires:

@@ -75,7 +75,7 @@ class KeyspaceMember:
 
 @asynccontextmanager
 async def members(count=1, *, newcomers=0):
-    """Run a cluster of so many members; ``newcomers`` run too, and belong to no cluster yet."""
+    """Run a cluster of ``count`` members, and ``newcomers`` nodes that have not joined it."""
     names = [f"m{index}" for index in range(count + newcomers)]
     ports = free_ports(len(names))
     addresses = {NodeId(name): f"127.0.0.1:{port}" for name, port in zip(names, ports, strict=True)}

@@ -30,7 +30,7 @@ class Shelf:
         self.turns = 0
         self.pace = 0.25
         self.lives = {}
-        """What became of each book's activations: their fences, and the names of the hooks and results."""
+        """The history of each book's activations: fences, hook names and results."""
 
     @contextmanager
     def turn(self, reference):

@@ -14,7 +14,7 @@ __all__ = ["LogCall", "log_calls"]
 _LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
 _METHODS = {**{level.lower(): level for level in _LEVELS}, "exception": "ERROR"}
 _GIVEN = "orbit_net.…"
-"""What stands for the logger of whoever calls a function that takes one."""
+"""Placeholder for a logger that is passed as an argument."""
 _FIELD = re.compile(r"%[+\-0#]*[\d.]*[a-zA-Z]")
 
 

@@ -10,7 +10,7 @@ NEEDS_UVLOOP = [pytest.mark.slow, pytest.mark.skipif(find_spec("uvloop") is None
 """The marks of a case on uvloop, which is compiled."""
 
 LOOPS = ["asyncio", "trio", pytest.param(("asyncio", {"use_uvloop": True}), id="uvloop", marks=NEEDS_UVLOOP)]
-"""What anyio's plugin takes for each of them."""
+"""The ``anyio_backend`` parameter of each loop."""
 
 THREE_LOOPS = pytest.mark.parametrize("anyio_backend", LOOPS)
 """A mark for modules whose tests are all async."""

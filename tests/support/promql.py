@@ -29,7 +29,7 @@ def read_rules(text):
     lines = [(len(line) - len(line.lstrip()), line.strip()) for line in text.splitlines()]
     lines = [(indent, line) for indent, line in lines if line and not line.startswith("#")]
     value = _block(lines, 0)
-    assert not lines, f"this stands too far to the left or the right: {lines[0]}"
+    assert not lines, f"invalid indentation: {lines[0]}"
     return value
 
 
@@ -43,7 +43,7 @@ def _block(lines, indent):
     found = {}
     while lines and lines[0][0] == indent:
         name, colon, value = lines.pop(0)[1].partition(":")
-        assert colon, f"no name stands here: {name}"
+        assert colon, f"expected a key: {name}"
         assert name not in found, f"{name} is there twice"
         found[name] = _scalar(value.strip()) if value else _block(lines, lines[0][0])
     return found

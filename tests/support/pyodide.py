@@ -24,7 +24,7 @@ __all__ = ["run_in_pyodide"]
 
 _NODE = Path(__file__).parents[2] / ".tools/node"
 
-# It ends at once: timers that were cancelled go on in JavaScript.
+# Exits explicitly, because cancelled timers keep running in JavaScript.
 _SCRIPT = """
 const { readFileSync } = require('node:fs');
 const run = async () => {

@@ -16,7 +16,7 @@ from orbit_net.raft import (
 )
 from support.settle import until
 
-# Nobody loses leadership on a machine that is overloaded; the tests name who stands for election.
+# Long timeouts keep leaders stable on an overloaded machine; tests start elections explicitly.
 CONFIG = RaftConfig(election_timeout=(4.0, 8.0), heartbeat_interval=0.1, proposal_timeout=40.0)
 
 

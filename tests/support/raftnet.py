@@ -127,7 +127,7 @@ class Net:
         return [message for node in self.nodes.values() for message in node.collect()]
 
     def tick(self, times=1, *names):
-        """Let time pass on the named nodes, or on all, and deliver."""
+        """Tick the named nodes (default: all) and deliver messages."""
         for _ in range(times):
             for name in names or self.nodes:
                 self.nodes[name].core.tick()
@@ -138,7 +138,7 @@ class Net:
         core = self[name]
         for _ in range(60):
             leader = self.leader()
-            self.tick(1, *([name] if leader is None else self.nodes))  # its clock runs ahead: it is the first to stand
+            self.tick(1, *([name] if leader is None else self.nodes))  # so that it times out first
             if core.role is Role.LEADER:
                 return core
             if leader is not None and core.log.up_to_date(leader.log.last_index, leader.log.last_term):

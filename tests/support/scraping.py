@@ -9,7 +9,7 @@ __all__ = ["samples", "scrape"]
 
 
 async def scrape(address):
-    """Return what the page at ``address`` says, as ``{name: {frozenset of labels: value}}``."""
+    """Return the samples at ``address``, as ``{name: {frozenset of labels: value}}``."""
     host, port = address.rsplit(":", 1)
     with anyio.fail_after(HANG):
         async with await anyio.connect_tcp(host, int(port)) as stream:

@@ -23,7 +23,7 @@ REPEATS = 6
 BUDGET = 1.0
 """Seconds for those repeats."""
 POLL = 0.002
-"""Seconds: a timer that is due sooner is that of somebody who polls."""
+"""Seconds. A shorter timer is treated as polling."""
 NEAREST = 12
 """Timers at the top of a loop's heap that are looked at."""
 

@@ -62,7 +62,7 @@ class Terminal:
         await anyio.wait_readable(self.master)
         try:
             data = os.read(self.master, 65_536)
-        except OSError:  # Linux says that nobody is at the other end any more
+        except OSError:  # on Linux: the other end has closed
             return False
         self.written += self._decoder.decode(data)
         return bool(data)

@@ -40,7 +40,7 @@ from support.etcd_server import STEADY
 
 INITIAL = 100
 ELECTIONS = RaftConfig(election_timeout=(1.0, 2.0), heartbeat_interval=0.1, proposal_timeout=40.0)
-"""Nobody loses leadership on a machine that is busy for a moment."""
+"""Long timeouts keep the leader stable on a briefly overloaded machine."""
 
 
 def account(name):
@@ -49,7 +49,7 @@ def account(name):
 
 
 class SpanFile(SpanExporter):
-    """Writes spans at once: the process may be killed."""
+    """Writes spans unbuffered, because the process may be killed."""
 
     def __init__(self, path):
         self._file = path.open("a", buffering=1)
@@ -79,7 +79,7 @@ class Coordinators:
 
 
 class BankAccount:
-    """What an account does in a transaction."""
+    """An account as a transaction participant."""
 
     def initial(self, actor):
         return INITIAL

@@ -44,10 +44,10 @@ CONTAINED = (
     "speechless",
     "foreign cancellation",
 )
-"""Names of what ends a call and nothing else; ``refusal`` is what the caller is meant to be told."""
+"""Names of the exceptions that fail only the call; ``refusal`` is meant to reach the caller."""
 
 PROGRAM = (KeyboardInterrupt, SystemExit)
-"""What is for the program."""
+"""The exceptions that must propagate to the program."""
 
 
 async def ending(name):

@@ -157,7 +157,7 @@ class Pair:
                 return
 
     def open(self, *messages, end=False, template=REQUEST, extra=()):
-        """Begin a call on the client, send messages, and return its stream."""
+        """Start a call on the client, send messages, and return its stream."""
         stream_id = self.client.wire.open_stream(template, extra)
         for message in messages:
             self.client.wire.send_message(stream_id, message)

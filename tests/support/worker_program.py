@@ -55,5 +55,5 @@ async def main():
 
 if __name__ == "__main__":
     logging.basicConfig(level="INFO")
-    restarts._RESTART_DELAYS = (0.0, 0.0)  # nobody waits for a test
+    restarts._RESTART_DELAYS = (0.0, 0.0)  # restart without delay
     anyio.run(main, backend=sys.argv[1])

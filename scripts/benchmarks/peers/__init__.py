@@ -45,7 +45,7 @@ class Peer:
         return packages + [program for program in self.programs if which(program) is None]
 
     def version(self) -> str:
-        """Return the installed version, or say that the source tree is measured as it stands."""
+        """Return the installed version, or a label for the source tree."""
         try:
             return metadata.version(self.distribution)
         except metadata.PackageNotFoundError:

@@ -95,14 +95,14 @@ async def _measure(kind: str, put: Put, pids: Sequence[int], seconds: float, sam
 
 
 async def _load(put: Put, clients: int, seconds: float) -> list[float]:
-    """Let ``clients`` tasks write one after the other; return each latency in seconds."""
+    """Run ``clients`` tasks that each write sequentially; return the latencies in seconds."""
     latencies: list[float] = []
     end = time.perf_counter() + seconds
 
     async def client(number: int) -> None:
         while (started := time.perf_counter()) < end:
             if await put(f"key-{number}", _VALUE) is False:
-                raise RuntimeError("nobody knows what became of a proposal; is the machine too busy?")
+                raise RuntimeError("the outcome of a proposal is unknown; is the machine overloaded?")
             latencies.append(time.perf_counter() - started)
 
     async with anyio.create_task_group() as tasks:

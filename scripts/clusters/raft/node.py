@@ -49,7 +49,7 @@ async def run(
 
 if __name__ == "__main__":
     backend, name, directory, *others = sys.argv[1:]
-    logging.getLogger("orbit_net").setLevel(logging.ERROR)  # others are killed on purpose, and it would tell of that
+    logging.getLogger("orbit_net").setLevel(logging.ERROR)  # injected faults would flood the log
     hosts = dict(other.split("=") for other in others)
     storage = MemoryStorage() if directory == "-" else DurableStorage(directory)
     entry = f"{hosts[name]}:{STORE_PORT}"

@@ -97,7 +97,7 @@ async def _measure(
 
 
 async def _load(node: TransactionNode, cluster: Cluster, number: int, seconds: float) -> list[float]:
-    """Let ``number`` owners commit one after the other, each on accounts of its own; return each latency in seconds."""
+    """Run ``number`` clients that each commit sequentially on their own accounts; return the latencies in seconds."""
     latencies: list[float] = []
     end = time.perf_counter() + seconds
     names = list(cluster.hosts)
@@ -106,7 +106,7 @@ async def _load(node: TransactionNode, cluster: Cluster, number: int, seconds: f
         turn = 0
         while (started := time.perf_counter()) < end:
             turn += 1
-            payer = names[turn % len(names)]  # by turns, so that nobody runs out of money
+            payer = names[turn % len(names)]  # round-robin, so that no account is drained
             amounts = {name: 1 - len(names) if name == payer else 1 for name in names}
             ended = await move(node, "", [(account(name, place), amount) for name, amount in amounts.items()])
             if ended != "COMMITTED":

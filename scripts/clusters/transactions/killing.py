@@ -16,7 +16,7 @@ from clusters.transactions.crashing_logs import MOMENTS
 from orbit_net.errors import RpcError
 
 _SETTLE = 60.0
-"""Seconds within which everything must be over once nobody is killed any more."""
+"""Seconds within which all transactions must finish after the last kill."""
 
 
 @dataclass(frozen=True)

@@ -68,5 +68,5 @@ async def run(name: str, directory: str, accounts: int, remember: int, hosts: di
 if __name__ == "__main__":
     backend, name, directory, accounts, remember, *others = sys.argv[1:]
     hosts = dict(other.split("=") for other in others)
-    logging.getLogger("orbit_net").setLevel(logging.ERROR)  # others are killed on purpose, and it would tell of that
+    logging.getLogger("orbit_net").setLevel(logging.ERROR)  # injected faults would flood the log
     anyio.run(run, name, directory, int(accounts), int(remember), hosts, backend=backend)

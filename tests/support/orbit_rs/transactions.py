@@ -44,7 +44,7 @@ class OrbitRsCoordinator(TransactionServiceBase):
     # --- what others send ------------------------------------------------------------------------
 
     async def send_transaction_message(self, request):
-        """Take a message; a QueryStatus too, to no effect."""
+        """Record a message. A QueryStatus gets no response."""
         self._take(request.message)
         return TransactionMessageResponse(success=True)
 

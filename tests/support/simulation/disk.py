@@ -47,7 +47,7 @@ class VirtualDisk:
     @contextmanager
     def worker(self):
         """Run the block as a worker thread. The yielded object's ``done`` is its completion time."""
-        # What a thread does is done in one step here, so two cannot take turns.
+        # A thread's work is simulated in one step, so threads cannot interleave.
         work = self._worker = _Work(max(self._host.now, self._busy))
         try:
             yield work

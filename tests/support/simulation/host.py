@@ -42,7 +42,7 @@ class Host:
         self._held = 0.0  # until then the process gets no processor
         self._due = math.inf  # when its next turn is planned
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     @property
     def up(self):

@@ -8,7 +8,7 @@ from typing import Any
 __all__ = ["Operation", "is_linearizable"]
 
 _UNSEEN = object()
-"""In place of each value that no operation has read or expects: nothing tells them apart."""
+"""Replaces every value that no operation reads or expects: they are indistinguishable."""
 
 
 @dataclass(eq=False)
@@ -59,7 +59,7 @@ def _simplified(operations):
 def _steps(operations, done, state):
     """Return (index, the register afterwards) of each operation that is worth trying next, the most likely last."""
     pending = [(i, o) for i, o in enumerate(operations) if not done >> i & 1]
-    # What begins after something returned has to wait for it, as have all that begin later.
+    # An operation called after another has returned must be ordered after it.
     horizon = min(o.returned for _, o in pending if o.returned is not None)
     known, unknown = [], {}
     for i, operation in pending:
@@ -69,7 +69,7 @@ def _steps(operations, done, state):
         if operation.returned is None:  # it stays ready for ever: of those that do the same, one is as good as another
             unknown.setdefault((operation.kind, operation.argument), (i, after))
         elif possible and not _writes(operation):
-            return [(i, after)]  # what writes nothing can go first: whatever comes later comes as well after it
+            return [(i, after)]  # a read-only operation can always be ordered first
         elif possible:
             known.append((i, after))
     return [*unknown.values(), *sorted(known, key=lambda step: -operations[step[0]].returned)]

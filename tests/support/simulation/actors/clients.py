@@ -22,11 +22,11 @@ _SLACK = 0.5
 
 
 _UNTOUCHED = ("was not carried out", "was not sent in time")
-"""What is said of an invocation that has not begun, and never will."""
+"""Error texts of an invocation that definitely did not run."""
 _DOUBT = "may have been carried out"
-"""What is said of one that nobody knows about."""
+"""Error text of an invocation with unknown outcome."""
 COMES_BACK = "is itself waiting for this call"
-"""What is said of one that comes back to an actor which waits for it."""
+"""Error text of a call cycle."""
 
 
 @dataclass

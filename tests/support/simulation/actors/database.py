@@ -19,7 +19,7 @@ class Database:
         self.rows = {}
         self.refused = 0
         self.slow = 0.1
-        """The chance that something is on its way for long."""
+        """The probability of a long delay."""
         self._world = world
         self._kept = kept  # called with what is written
         self._writers = {}  # the one activation that may write under a fence

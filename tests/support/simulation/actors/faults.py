@@ -104,7 +104,7 @@ class ActorFaults(Faults):
         member, seconds = self._owner(), self._random.choice([0.35, 1.0])
         name, lease = member.host.name, self._cluster.variant.etcd.lease
         self._cut({("etcd", name)}, seconds)
-        # What was held up is sent again before the way is cut for good.
+        # Delayed data is retransmitted before the link is cut completely.
         self.world.after(1.25 * seconds, self._cut, {(name, "etcd"), ("etcd", name)}, 2 * lease)
         self._crowd(member)
 

@@ -26,13 +26,13 @@ class Ledger:
         self._world = cluster.world
         self._fences = {}
         self._numbers = {}  # of each activation, where the directory has no fences
-        self._alive = {}  # the host of each activation and its life, likewise
+        self._alive = {}  # the host and incarnation of each activation, likewise
         self._running = {}
         self._begun = set()
         self._denied = set()
         self._timely = {}  # whether a turn has ended before the next activation began
         self.kept = {}
-        """The numbers of which somebody was told that they are written, by actor."""
+        """The acknowledged writes, by actor."""
         self.turns = self.activations = 0
 
     def _broken(self, text):
@@ -108,7 +108,7 @@ class Ledger:
             running.remove(entry)
             self._timely[what] = self._timely.get(what, False) or fence == self._fences[reference]
 
-    # --- what clients are told -------------------------------------------------------------------
+    # --- client results --------------------------------------------------------------------------
 
     def deny(self, number):
         """Record that an operation was reported as not executed."""

@@ -70,6 +70,6 @@ class Member:
                     await self.stop.wait()
                     await node.drain()
                     self._open = False
-        except OrbitError as error:  # etcd is away while it begins or ends: whoever runs it starts it again
+        except OrbitError as error:  # etcd is down during startup or shutdown: restart, as a supervisor would
             self.cluster.world.say(f"{self.host.name} ends: {error}")
         self.cluster.world.after(0, self.cluster.ended, self)

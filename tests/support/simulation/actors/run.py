@@ -11,7 +11,7 @@ from support.simulation.runs import annotate_failure, command, run_seeds
 __all__ = ["main", "run", "simulate"]
 
 SECONDS = 30.0
-"""Of bad luck in one run, which is one seed; then the next seed begins with new nodes."""
+"""Duration of fault injection for each seed."""
 
 _DURABLE = (
     "durable: {answered:,} operations acknowledged, {failed:,} failed; {commits:,} commits, {transactions:,} of "

@@ -14,7 +14,7 @@ _WINDOW = 5.0
 """Seconds after which they turn to new keys, so that each history stays short."""
 
 _SILENT, _SILENCE = 0.02, 4.0
-"""The chance of a silence after an operation, and its seconds."""
+"""The probability of an idle period after an operation, and its seconds."""
 
 
 class Clients:

@@ -22,7 +22,7 @@ __all__ = ["Cluster"]
 _CALM = 30.0
 """Seconds after the last fault in which everything has to be well again."""
 _QUIET = 10.0
-"""Seconds without clients in which what was lost last has to be made good: nothing new comes that would tell of it."""
+"""Idle seconds in which replicas must catch up without new writes to reveal a lost message."""
 _BUSY = 2_000
 """Turns of event loops in a calm second: with more, messages breed messages."""
 
@@ -96,7 +96,7 @@ class Cluster:
         disk = member.host.disk
         if error is not None and not (isinstance(error, StorageError) and disk.failures):
             self.world.broke(error)
-        # What a failed sync has left in the system's memory looks as if it were on the disk: the machine starts anew.
+        # After a failed sync, cached data looks durable but is not, so reboot the host.
         disk.errors, disk.failures = 0.0, 0
         self.faults.crash(member.host)
 
@@ -108,7 +108,7 @@ class Cluster:
             return
         self._highest, term = self.ledger.highest, self.ledger.committed[-1]
         members = self.members.values()
-        # Who has lost its disk may have had it.
+        # A node that lost its disk may have stored it.
         holders = [member for member in members if member.witness.lost or member.witness.holds(self._highest, term)]
         self.ledger.durable({member.name for member in holders})
         for member in members:

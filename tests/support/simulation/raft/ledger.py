@@ -41,7 +41,7 @@ class Ledger:
         self.places = {}
         """Where each command of a client was committed, by its number."""
         self.refused = set()
-        """The commands whose client was told that they are certain not to be applied."""
+        """The commands reported as definitely not applied."""
         self.leaders = {}
         self.votes = {}
 

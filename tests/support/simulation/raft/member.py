@@ -62,7 +62,7 @@ class Member:
         if self.observer is not None:
             self.observer.look()
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     def boot(self):
         self.consensus, self.machine, self.observer = None, Registers(), None

@@ -76,7 +76,7 @@ class Observer:
             entries.pop(place, None)
         before = log.term(index)
         for entry in reversed(new):
-            # The first entry of all names the members that everybody was told of.
+            # The first entry holds the initial membership.
             if (
                 entry.index > 1
                 and entry.membership is not None

@@ -9,7 +9,7 @@ from support.simulation.violation import InvariantViolation
 __all__ = ["PeerContact"]
 
 _LONG = 4
-"""Election timeouts. Who is heard right after one look is missed at the second; a transfer delays each by up to one."""
+"""Election timeouts. Lost contact is noticed by the second check; a transfer delays each check by up to one."""
 
 
 class PeerContact:
@@ -20,7 +20,7 @@ class PeerContact:
         self._core = core
         self._broke = broke
         self._step = core.step
-        self._leader = None  # when it was heard, and in which term
+        self._leader = None  # time and term of the last contact
         self._others = {}
         self._since = None  # when it began to lead these members
         self._votes = set()  # (term, voter)
@@ -33,7 +33,7 @@ class PeerContact:
         leader, now = self._leader, core._timer._clock
         # Without leases, an answer that brings a new term ends the old leader's.
         counts = leader is not None and (core.config.lease_reads or leader[1] == core.term)
-        # A repeated request is answered as the first one was, whoever leads by now.
+        # A duplicate request gets the original response, regardless of the current leader.
         again = message.term == core.term and core.vote == message.sender
         promises, self._commit = len(core._after_persist), core.log.commit
         self._step(message)

@@ -10,7 +10,7 @@ from support.simulation.runs import annotate_failure, command, format_failure
 __all__ = ["TURNS", "main", "run", "simulate"]
 
 TURNS = 10_000
-"""Turns of event loops with bad luck in one run, which is one seed; then the next seed begins a new cluster."""
+"""Event loop iterations with fault injection for each seed."""
 
 
 def simulate(seed, turns=TURNS, variant=None):

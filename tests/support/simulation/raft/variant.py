@@ -73,7 +73,7 @@ class Variant:
 
 
 ABSENCES = Variant(spares=3, trouble=4.0, troubles=("estrange",))
-"""Whoever is back after a while knows nobody any more."""
+"""A partitioned node returns after all members have been replaced."""
 CHANGES = Variant(spares=2, trouble=0.5, troubles=("add", "remove", "many", "many", "cut_leader", "crash", "twice"))
 """Members come and go, and leaders with them."""
 LEASES = Variant(
@@ -91,7 +91,7 @@ SNAPSHOTS = Variant(
     troubles=("cut_leader", "cut_leader", "split", "crash", "lose_packets", "slow_disk"),
     config=replace(_CONFIG, snapshot_threshold=3),
 )
-"""Whoever is cut off for a moment needs a snapshot."""
+"""Even a short partition requires a snapshot."""
 RIVALS = Variant(
     network=Conditions(repeat=0.1, spread=0.1),
     spares=0,
@@ -109,7 +109,7 @@ CRASHES = Variant(
     troubles=("crash", "kill"),
     config=replace(_CONFIG, snapshot_threshold=2),
 )
-"""Every node lives from its disk again and again, where little but a snapshot is."""
+"""Nodes recover repeatedly from disks that hold little more than a snapshot."""
 CROWDS = Variant(
     nodes=5,
     network=Conditions(loss=0.2, repeat=0.5, spread=0.3),
@@ -120,7 +120,7 @@ CROWDS = Variant(
         _CONFIG, election_timeout=(1.0, 1.2), core=replace(_CONFIG.core, check_quorum=False, pre_vote=False)
     ),
 )
-"""Several stand for election at the same time, and are asked for their votes long afterwards."""
+"""Concurrent candidates and long-delayed vote requests."""
 HEIRS = Variant(
     network=Conditions(spread=0.1),
     spares=0,
@@ -148,6 +148,6 @@ SILENCES = Variant(
     troubles=("lose_packets",),
     config=replace(_CONFIG, election_timeout=(3.0, 4.0), heartbeat_interval=1.5, snapshot_threshold=1),
 )
-"""What is lost is compacted before a heartbeat finds out."""
+"""Lost entries are compacted before a heartbeat detects the loss."""
 MIXED = Variant(spares=0, troubles=("crash", "kill", "pause", "pause_leader", "split", "one_way", "cut_leader"))
 """The members stay as they are: for those of another kind, that know no others."""

@@ -108,7 +108,7 @@ class Bank:
         for member in members:
             for _ in range(_CROWD):
                 member.host.spawn(clients.run, member, touch)
-        # Who has met others again and again makes a pause by chance, of up to half a second.
+        # Repeated conflicts cause a random backoff of up to half a second.
         for seconds, left in ((_TURNS, crowd // 3), (5.0, 0)):
             self.world.run(self.world.now + seconds)
             if committed - clients.committed > left:
@@ -127,7 +127,7 @@ class Bank:
         disk = member.host.disk
         if error is not None and not member.heal(error) and not (isinstance(error, StorageError) and disk.failures):
             self.world.broke(InvariantViolation(f"{member.host.name} has ended with {error!r}"))
-        # What a failed sync has left in the system's memory looks as if it were on the disk: the machine starts anew.
+        # After a failed sync, cached data looks durable but is not, so reboot the host.
         disk.errors, disk.failures = 0.0, 0
         self.faults.crash(member.host)
 

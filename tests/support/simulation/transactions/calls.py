@@ -49,7 +49,7 @@ class Calls:
         self._said = said
         self._old = old
         self._service = None
-        self._numbers = count(host.lives << 32)  # an answer to the life before is not for this one
+        self._numbers = count(host.lives << 32)  # do not match responses to an earlier incarnation
         self._open = {}
         host.world.network.listen(host, self.receive)
 

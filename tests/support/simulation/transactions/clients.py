@@ -107,7 +107,7 @@ class Clients:
                 raise InvariantViolation(f"{member.host.name} does not know how {identity} ends") from None
             raise
         except _FAILURES:
-            if identity is not None and member.host.up:  # else nobody hears it: the process is being thrown away
+            if identity is not None and member.host.up:  # a killed process reports no outcome
                 self._given_up(identity)
             raise
 

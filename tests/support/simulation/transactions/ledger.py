@@ -40,18 +40,18 @@ class Ledger:
         """The states of each account, by the number of its changes; a transaction may make several at a time."""
         self.money = INITIAL * len(accounts)
         self.operations = {}
-        """What clients have asked for: (account, amount), by transaction."""
+        """Requested operations: (account, amount), by transaction."""
         self.reads = {}
-        """What they were told before: the state by account, by transaction."""
+        """Read results: the state by account, by transaction."""
         self.voted = set()
         """Every yes that was ever durable."""
         self.decisions = {}
         self.applied = {}
-        """Who has durably carried out a decision: accounts, by transaction."""
+        """The accounts that durably applied a decision, by transaction."""
         self.reached = dict.fromkeys(accounts, 0)
         """How many changes of each account are durable there."""
         self.aborted = set()
-        """The transactions of which somebody was told that they are aborted, and the owners' above all."""
+        """The transactions reported as aborted, in particular to their clients."""
 
     def state(self, account):
         """Return the state after all decisions."""
@@ -124,7 +124,7 @@ class Ledger:
         if identity in self.decisions:
             raise InvariantViolation(f"{account} rolls back the committed {identity}")
 
-    # --- what is said ----------------------------------------------------------------------------
+    # --- outgoing messages -----------------------------------------------------------------------
 
     def say(self, message):
         """Check an outgoing message against the history."""
@@ -147,7 +147,7 @@ class Ledger:
             case StatusResponse(state=state) if state.kind.aborts:
                 self.abort(identity)
             case Acknowledge(participant=account, success=success, error=error):
-                # What is aborted is acknowledged at once. Who refuses an abort has committed.
+                # An abort is acknowledged immediately. A participant that rejects one has committed.
                 if account not in applied and (not success or identity in self.decisions):
                     raise InvariantViolation(f"{account} acknowledged {identity} without applying it: {error}")
 
@@ -160,7 +160,7 @@ class Ledger:
                 f"{identity} is committed, but was reported as aborted before {missing} applied it"
             )
 
-    # --- what owners hear ------------------------------------------------------------------------
+    # --- client results --------------------------------------------------------------------------
 
     def committed(self, identity, state):
         """Check a commit reported to the client."""

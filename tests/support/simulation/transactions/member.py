@@ -56,7 +56,7 @@ class Member:
     def serving(self):
         return self.coordinator is not None and self.coordinator.serving and self.participants.serving
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     def boot(self):
         self.coordinator = self.participants = None
@@ -150,7 +150,7 @@ class Member:
         self.logs += 1
         self.decisions.lose()
 
-    # --- what it says ----------------------------------------------------------------------------
+    # --- outgoing messages -----------------------------------------------------------------------
 
     def _look_at(self, packet):
         """Check the messages in an outgoing request or response."""

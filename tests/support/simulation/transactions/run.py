@@ -28,7 +28,7 @@ def _count(bank):
 
 
 def run(seed, runs, say=print):
-    """Run ``runs`` seeds from ``seed`` on; return whether everything held."""
+    """Run ``runs`` seeds starting at ``seed``; return whether all passed."""
     summary = (
         "{begun:,} clients, {committed:,} commits, {snapshots:,} snapshots, {lives:,} node starts; money conserved, "
         "all agreed, nothing forgotten or in doubt"
