@@ -149,4 +149,4 @@ def test_only_three_modules_call_the_stdlib_json_parser():
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Attribute) and ast.unparse(node) in ("json.loads", "json.load", "json.JSONDecoder")
     }
-    assert readers == {"strict_json", "json_reader", "state_document"}
+    assert readers == {"strict_json", "json_reader", "state_actors"}

@@ -1,4 +1,4 @@
-"""The HTTP/2 events that :meth:`orbit_net._rpc.http2.Connection.receive_data` returns.
+"""The HTTP/2 events that :meth:`orbit_net._rpc.http2.H2Connection.receive_data` returns.
 
 They are not frozen, because creating a frozen dataclass costs twice as much.
 """
