@@ -38,15 +38,15 @@ def transactional(function: Function) -> Function:
     The method runs again after a conflict, so it should have no effects other than on state, reminders and timers. If
     any of its calls to an :class:`Actor` fails, nothing changes, even if the method catches the error. Called within a
     transaction, it joins that one. Called directly by another method of its actor, it makes the rest of that turn a
-    transaction as soon as it calls an actor.
+    transaction as soon as it calls an actor. If it raises after a change, the turn fails even if the error is caught.
     """
 
     @wraps(function)
     async def method(*positional: Any, **named: Any) -> Any:
         turn = calling.get()
-        if not isinstance(turn, TurnContext) or turn.over or turn.transaction is not None:
+        if not isinstance(turn, TurnContext) or turn.over:
             return await function(*positional, **named)
-        with turn.atomically():
+        with turn.atomically(function.__name__):
             return await function(*positional, **named)
 
     marked: Any = method if inspect.iscoroutinefunction(function) else function

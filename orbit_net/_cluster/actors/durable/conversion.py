@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from decimal import Decimal
 
 Result = TypeVar("Result")
 
@@ -63,6 +64,10 @@ class Visitor:
 
     def encoded(self, shape: Shape, value: Any, written: Any) -> None:
         """Receive an object and its JSON, which may be changed in place."""
+
+    def decimal_text(self, value: Decimal) -> str:
+        """Return the JSON string of a finite ``Decimal``."""
+        return str(value)
 
     def keeps_unknown(self) -> bool:
         """Return whether unknown fields have been read that must not be lost."""

@@ -14,6 +14,7 @@ from orbit_net._cluster.actors.durable.tags import inlined
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
+    from decimal import Decimal
 
     from orbit_net._cluster.actors.durable.conversion import Shape
     from orbit_net._cluster.actors.durable.schema import MethodSchema
@@ -24,6 +25,8 @@ _GENERATED: Final = re.compile(r'"(\d{4}-\d\d-\d\dT[\d:.+\-Z]+|[0-9a-f]{8}(-[0-9
 _SORTED: Final = json.JSONEncoder(sort_keys=True)
 _SEARCHED: Final = 1 << 20
 """Characters that may be digested in the search for an older form of a call."""
+_MAX_DIGITS: Final = 100
+"""The magnitude up to which a decimal is written without an exponent."""
 
 
 class _Omission(Visitor):
@@ -49,13 +52,26 @@ class _Omission(Visitor):
                 self.omitted[shape.kind, name] = None
 
 
+class _Normalization(_Omission):
+    """Also writes equal decimals alike. ``Decimal.normalize`` would round them to the context's precision."""
+
+    __slots__ = ()
+
+    def decimal_text(self, value: Decimal) -> str:
+        if abs(value.adjusted()) > _MAX_DIGITS:
+            return str(value)
+        text = f"{value:f}" if value else "0"
+        return text.rstrip("0").removesuffix(".") if "." in text else text
+
+
 class Fingerprint:
     """Identifies a call by its method and arguments, whether those are positional or named.
 
     Attributes:
         request: The digest of all arguments and fields, as this node's classes have them.
         digests: Further digests, separated by spaces. One leaves out default values, so that it stays the same when a
-            class or the method gains a default. One is of the JSON as it was sent.
+            class or the method gains a default. One is of the JSON as it was sent. One has no trailing zeros in
+            its decimals.
 
     ``origin`` is given for a nested call, and is the digest of the call with the caller's key. Within the same such
     call, two nested calls are also the same if they differ only in timestamps and UUIDs.
@@ -86,6 +102,12 @@ class Fingerprint:
                 text = self._text(inlined(placed), inlined(named), visiting(_Omission(None), schema.defaults))
             self.stable, self._omitted = _digest(text), omission.omitted
             digests = [self.stable, _digest(self._text(*sent))]
+        if schema.has_decimals:
+            with suppress(Mismatch):
+                placed, named = visiting(_Normalization(unknown), schema.encode, *arguments)
+                normal = self._text(inlined(placed), inlined(named), visiting(_Normalization(None), schema.defaults))
+                if normal != text:
+                    digests.append(_digest(normal))
         if origin:
             digests.append(_digest(origin + _GENERATED.sub("", text)))
         self.digests = " ".join(dict.fromkeys(digests))

@@ -28,7 +28,7 @@ class Header(NamedTuple):
         clock: For derived keys, the name of the caller whose clock gave ``sent``.
         origin: For a derived idempotency key, the digest of the call that has the caller's own key.
         tags: The JSON of the arguments' tags. It is not empty if a proxy has encoded arguments that have classes,
-            or reads the classes of union members in the result.
+            or reads a result that has classes.
     """
 
     slot: str = ""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.durable.header import Header
-from orbit_net._cluster.actors.durable.transaction import UNKNOWN, Transaction
+from orbit_net._cluster.actors.durable.transaction import EFFECT, UNKNOWN, Transaction
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -41,6 +41,11 @@ class Lock:
     written: bool = False
     turns: int = 0
     effects: list[Callable[[], None]] = field(default_factory=list)
+
+    @property
+    def progress(self) -> int:
+        """The ``turns`` of the actor's entry in the transaction."""
+        return self.turns + EFFECT * len(self.effects)
 
 
 class Locks:
@@ -108,7 +113,7 @@ class Locks:
             return None
         if self.lock is None or token != self.lock.token or type(outcome) is not int:
             return None
-        return outcome if turns == self.lock.turns else UNKNOWN
+        return outcome if turns == self.lock.progress else UNKNOWN
 
     def release(self) -> Lock | None:
         """Release the lock, and return it."""

@@ -65,8 +65,10 @@ class DurableRef(ActorRef):
         value = self._parsed(method, await self._send(method, given, signature))
         if signature is None:
             return value
+        turn = calling.get()
+        keeper = turn.keep_unknown if isinstance(turn, TurnContext) and not turn.over else None
         try:
-            return self._schema.method(method).decode_result(value)
+            return self._schema.method(method).decode_result(value, keeper)
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
 
@@ -84,7 +86,7 @@ class DurableRef(ActorRef):
                 return given, arguments_text(method, tree)
         except Mismatch as error:
             raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
-        return given, "null" if schema.has_classes or schema.returns_members else ""
+        return given, "null" if schema.has_classes or schema.returns_classes else ""
 
     async def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> str:
         host, reference, caller, header, tagged = self._host, self.reference, calling.get(), None, ""

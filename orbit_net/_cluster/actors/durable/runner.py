@@ -29,7 +29,7 @@ from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.failure import failure_of, is_declared, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.mailbox import Turn
-from orbit_net._cluster.actors.reply_to import CONFLICT, LOST
+from orbit_net._cluster.actors.reply_to import ABORTED, CONFLICT, LOST
 from orbit_net._cluster.actors.runner import INTERRUPTED
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net.errors import InvocationFailed
@@ -129,6 +129,8 @@ class DurableRunner:
         """Save the changes of the hook that has just returned."""
         storage, context, self._hook = self._storage, self._hook, None
         assert context is not None
+        if context.aborted:
+            return refusal(f"the changes of {name} were not saved: {context.aborted}")
         try:
             document = context.finish(self._actor)
         except Mismatch as error:
@@ -332,7 +334,7 @@ class DurableRunner:
         try:
             value = await getattr(self._actor, method.name)(*positional, **named)
             returned = True
-            result = InvocationValue(method.result_text(value, context.header))
+            result = InvocationValue(method.result_text(value, context.header, context.unknown))
             document = context.finish(self._actor, may_save=may_save)
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
@@ -345,6 +347,8 @@ class DurableRunner:
             else:
                 result = failure_of("the invocation", error)
         context.end()
+        if returned and context.aborted:
+            result = refusal(context.aborted, ABORTED)
         if context.transaction is not None:
             result = context.transaction.verdict(result)
         context.failed = type(result) is not InvocationValue
@@ -410,7 +414,7 @@ class DurableRunner:
         lock = self._locks.join(transaction.header.transaction, token, storage.snapshot.document, document)
         lock.effects += context.effects
         transaction.add(
-            storage.entry(storage.snapshot, lock.document if lock.written else None, lock.token, lock.turns)
+            storage.entry(storage.snapshot, lock.document if lock.written else None, lock.token, lock.progress)
         )
         self._stop_expiry = self.host.call_later(lock_seconds(transaction.header), partial(self._unlock, UNKNOWN))
         return transaction.response(result.value)

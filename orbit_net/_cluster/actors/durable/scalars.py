@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.durable import tags
-from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, checked, within
+from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, checked, visitor, within
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -55,7 +55,10 @@ _write_any_decimal: Final = checked("Decimal", (Decimal, int), lambda value: str
 
 
 def _write_decimal(value: Any) -> Any:
-    return str(value) if type(value) is Decimal and value.is_finite() else _write_any_decimal(value)
+    if type(value) is not Decimal or not value.is_finite():
+        return _write_any_decimal(value)
+    active = visitor.get()
+    return str(value) if active is None else active.decimal_text(value)
 
 
 _read_any_decimal: Final = checked("Decimal", (str, int, float), _decimal)

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.durable.header import Header
     from orbit_net._cluster.actors.durable.state import StoredState
+    from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 
 TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
@@ -67,28 +68,35 @@ class MethodSchema:
         self.has_defaults = bool(self._defaults)
         self.has_classes = strict.has_classes
         """Whether an argument has a class, which may gain fields."""
+        self.has_decimals = strict.has_decimals
         results = Converters()
         self._encode_result, self._decode_result, self._plain_result, _ = converter("return", results)
+        self.returns_classes = results.has_classes
         self.returns_members = results.has_tagged_classes
         """Whether the result may have a class in a union."""
 
-    def result_text(self, value: Any, header: Header) -> str:
-        """Return the JSON of a result. A proxy that has sent tags gets the class of each union member by name."""
+    def result_text(self, value: Any, header: Header, unknown: UnknownFields | None = None) -> str:
+        """Return the JSON of a result. A proxy that has sent tags gets union members by name, and unknown fields."""
         if type(value) is self._plain_result:
             return write_json(value)
+        if header.tags and unknown is not None and unknown.keeps_unknown():
+            return write_json(inlined(visiting(unknown, within, "result", self._encode_result, value)))
         if self.returns_members and header.tags:
             return write_json(inlined(within("result", self._encode_result, value)))
         if self.returns_members and (header.slot or header.transaction):
             return write_json(visiting(FOR_OLD_PROXY, within, "result", self._encode_result, value))
         return write_json(within("result", self._encode_result, value))
 
-    def decode_result(self, value: Any) -> Any:
-        """Convert the JSON of a result. A newer node may return more fields, which are ignored."""
+    def decode_result(self, value: Any, keeper: Callable[[], UnknownFields] | None = None) -> Any:
+        """Convert the JSON of a result. A newer node may return more fields, which go to ``keeper()`` if given."""
         if type(value) is self._plain_result:
             return value
         try:
             return within("result", self._decode_result, value)
         except Mismatch:
+            if keeper is not None:
+                with suppress(Mismatch):  # an unknown value of a protobuf enum cannot be kept, but the call has run
+                    return visiting(keeper(), within, "result", self._decode_result, value)
             return visiting(IGNORE_UNKNOWN, within, "result", self._decode_result, value)
 
     def defaults(self) -> dict[str, Any]:

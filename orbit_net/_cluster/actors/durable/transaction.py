@@ -24,6 +24,8 @@ UNKNOWN: Final = -1
 """Outcomes for a participant. Any other is the version of its record after the commit, or 0 if it has none."""
 NO_RECORD: Final = -1
 """The version in the entry of an actor without state, which takes part only to be sent the outcome."""
+EFFECT: Final = 1 << 32
+"""Added to an entry's ``turns`` for each pending effect, such as a timer. 0.2.0 would reject a further field."""
 
 
 class Entry(NamedTuple):
@@ -53,7 +55,7 @@ _read_response: Final = Converters().of(tuple[str, list[Entry]]).decode
 class Transaction:
     """One turn's view of a transaction: the entries of the actors that it has called, directly or not."""
 
-    __slots__ = ("calls", "entries", "failure", "header", "outcomes")
+    __slots__ = ("calls", "entries", "failure", "header", "opener_failure", "outcomes")
 
     def __init__(self, header: Header) -> None:
         self.header = header
@@ -63,6 +65,8 @@ class Transaction:
         """The calls in progress."""
         self.failure: InvocationFailure | None = None
         """Why it cannot commit any more."""
+        self.opener_failure = ""
+        """Why the directly called method that began it has failed. It is reported unless the turn recovers."""
         self.outcomes: dict[str, int] | None = {}
         """The outcome for each participant after the turn, by default NOT_COMMITTED. None if the caller reports it."""
 
@@ -88,6 +92,11 @@ class Transaction:
         if entry.turns > known.turns:
             self.entries[entry.actor] = entry
 
+    def changes(self) -> dict[str, tuple[str | None, int]]:
+        """Return the record and the number of effects of each participant that was not only read."""
+        changed = (one for one in self.entries.values() if one.data is not None or one.turns >= EFFECT)
+        return {one.actor: (one.data, one.turns // EFFECT) for one in changed}
+
     def response(self, value: str) -> InvocationValue:
         """Return a participant's response, which hands its entries over to the caller."""
         self.outcomes = None
@@ -102,6 +111,8 @@ class Transaction:
 
     def verdict(self, result: InvocationValue | InvocationFailure) -> InvocationValue | InvocationFailure:
         """Return the outcome of a turn whose method gave ``result``."""
+        if self.opener_failure and isinstance(result, InvocationFailure):
+            self.fail(self.opener_failure, retry=False)
         if self.calls:
             self.fail("the transaction was aborted: its method returned before all its calls did", retry=False)
         if self.failure is None or (isinstance(result, InvocationFailure) and self.failure.platform == ABORTED):

@@ -58,6 +58,7 @@ class TurnContext(WaitChain):
         "_atomic",
         "_calls",
         "_state",
+        "aborted",
         "document",
         "effects",
         "failed",
@@ -92,6 +93,8 @@ class TurnContext(WaitChain):
         """Run once the turn is saved."""
         self.unknown: UnknownFields | None = None
         self._atomic = 0
+        self.aborted = ""
+        """Why the turn must not be saved, if a transactional method has failed after a change."""
         self._state: WorkingState | None = None
         self._calls: dict[tuple[AddressableReference, str], int] | None = None
 
@@ -102,18 +105,43 @@ class TurnContext(WaitChain):
             self._state.close()
 
     @contextmanager
-    def atomically(self) -> Iterator[None]:
-        """Run a transactional method that the turn has called directly. Its failure aborts a transaction it began."""
+    def atomically(self, name: str) -> Iterator[None]:
+        """Run a transactional method. If it fails after a change, the turn is ``aborted``.
+
+        Its changes cannot be undone alone, because its caller may hold references into the state.
+        """
+        outer, before = self.transaction, self._changes()
+        calls = 0 if outer is None else outer.calls
         self._atomic += 1
         try:
             yield
         except BaseException as error:
-            if self.transaction is not None:
-                reason = failure_of("its transactional method", error).description
-                self.transaction.fail(f"the transaction was aborted: {reason}", retry=False)
+            reason = f"the transaction was aborted: {failure_of('its transactional method', error).description}"
+            transaction = self.transaction
+            if transaction is not None and outer is None:
+                transaction.opener_failure = reason
+            if self._changes() != before or (transaction is not None and transaction.calls > calls):
+                self.aborted = self.aborted or f"{reason}; the error was caught, but {name} had already made changes"
             raise
         finally:
             self._atomic -= 1
+
+    def _changes(self) -> object:
+        """Return a value that stays equal as long as the turn and its transaction change nothing."""
+        try:
+            state = None if self._state is None else self._state.changed(may_save=False)
+        except Exception:  # noqa: BLE001 - state may be invalid in the middle of a turn, and then counts as changed
+            return object()
+        others = {} if self.transaction is None else self.transaction.changes()
+        return state, self.document.state, self.document.reminders, len(self.effects), others
+
+    def keep_unknown(self) -> UnknownFields:
+        """Return the turn's unknown fields, to add those of an argument or a result."""
+        if self.unknown is None:
+            self.unknown = UnknownFields()
+            if self._state is not None:
+                self._state.unknown = self.unknown
+        return self.unknown
 
     def transaction_of_call(self) -> Transaction | None:
         """Return the transaction that a call of another actor joins, if any. Raises :class:`ConfigurationError`."""
@@ -144,8 +172,7 @@ class TurnContext(WaitChain):
         except Mismatch:
             if not tags:
                 raise
-            self.unknown = UnknownFields()
-            arguments = visiting(self.unknown, method.decode, placed, named)
+            arguments = visiting(self.keep_unknown(), method.decode, placed, named)
         header = self.header
         if header.key and self.owner.schema.stateful:
             self.fingerprint = Fingerprint(method, (placed, named), arguments, self.unknown, header.origin)
@@ -179,7 +206,9 @@ class TurnContext(WaitChain):
         self._require_state()
         if self._state is not None:
             self._state.close()
-        self._state = self.unknown = None
+        self._state = None
+        if self.unknown is not None:
+            self.unknown.clear_objects()
         self.document = Document(None, {}, self.document.receipts)
 
     def finish(self, actor: object, *, may_save: bool = True) -> Document:

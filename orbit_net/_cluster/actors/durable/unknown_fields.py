@@ -1,18 +1,19 @@
 """Keeps the fields that a newer class has written and this node's class lacks, and writes them back. No I/O.
 
-They are kept beside the objects, by identity, so a program cannot see them. An object that a turn replaces with a
-modified copy, as by ``dataclasses.replace``, passes them to that copy.
+They are kept beside the objects, by identity, so a program cannot see them. A copy of an object, as by
+``dataclasses.replace``, has them too, and a newly constructed object never does.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.strict_json import write_json
+from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
-from orbit_net._cluster.actors.durable.conversion import Mismatch, Visitor, visiting
+from orbit_net._cluster.actors.durable.conversion import Mismatch, Visitor, visiting, visitor
+from orbit_net._cluster.actors.durable.copies import track_copies
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -23,19 +24,21 @@ if TYPE_CHECKING:
 class UnknownFields(Visitor):
     """The objects that one turn has read, with their unknown fields."""
 
-    __slots__ = ("_new", "_objects", "_unknown", "_written")
+    __slots__ = ("_objects", "_unknown")
 
     def __init__(self) -> None:
         self._objects: dict[int, Any] = {}
-        self._unknown: dict[int, tuple[Shape, Any]] = {}
-        self._written: set[int] = set()
-        self._new: list[tuple[Shape, Any]] | None = None
-        """While the state is written: the objects that were not read."""
+        self._unknown: dict[int, tuple[Any, Shape, Any]] = {}
+        """By identity: the object, which keeps that identity in use, its shape and its unknown fields."""
 
     @property
     def objects(self) -> Iterable[Any]:
         """All objects that were read."""
         return self._objects.values()
+
+    def clear_objects(self) -> None:
+        """Empty :attr:`objects`. Their unknown fields are kept."""
+        self._objects.clear()
 
     def keeps_unknown(self) -> bool:
         """Return whether any object has unknown fields."""
@@ -45,7 +48,7 @@ class UnknownFields(Visitor):
         """Return the unknown fields as ``Class.field``."""
         return {
             f"{shape.kind.__name__}.{name}"
-            for shape, unknown in self._unknown.values()
+            for _, shape, unknown in self._unknown.values()
             for name in (unknown if isinstance(unknown, dict) else ["…"])
         }
 
@@ -53,67 +56,30 @@ class UnknownFields(Visitor):
         """Record an object."""
         self._objects[id(value)] = value
         if unknown is not None:
-            self._unknown[id(value)] = shape, unknown
+            self._unknown[id(value)] = value, shape, unknown
+            track_copies(shape.kind, _on_copy)
+
+    def pass_on(self, original: Any, successor: Any) -> None:
+        """Give the unknown fields of an object to another of its class, unless that has its own."""
+        if (kept := self._unknown.get(id(original))) is not None and type(successor) is type(original):
+            self._unknown.setdefault(id(successor), (successor, *kept[1:]))
 
     def encoded(self, shape: Shape, value: Any, written: Any) -> None:
         """Add the unknown fields to an object's JSON."""
         if id(value) in self._unknown:
-            self._written.add(id(value))
-            _restore(written, self._unknown[id(value)][1])
-        elif self._new is not None and id(value) not in self._objects:
-            self._new.append((shape, value))
+            _restore(written, self._unknown[id(value)][2])
 
     def encode_state(self, encode: Callable[[Any], Any], original: Any, state: Any) -> Any:
         """Return the JSON of a state. ``original`` is the one that was read, whose fields pass to any successor."""
-        if state is not original and id(original) in self._unknown and id(state) not in self._unknown:
-            self.decoded(self._unknown[id(original)][0], state, self._unknown[id(original)][1])
-        self._written, self._new = {id(original)}, []
-        try:
-            written = visiting(self, encode, state)
-            new = self._new
-        finally:
-            self._new = None
-        return visiting(self, encode, state) if new and self._pass_on(new) else written
-
-    def _pass_on(self, new: list[tuple[Shape, Any]]) -> bool:
-        """Give the fields of each removed object to its modified copy, and return whether there was any.
-
-        A copy has some of the very same field values. Small integers and the like are the same everywhere, so they
-        count only for an object that has no other values.
-        """
-        sharing = defaultdict[tuple[type, str, int], list[Any]](list)
-        for shape, value in reversed(new):
-            for name, part in _parts(shape, value):
-                sharing[shape.kind, name, id(part)].append(value)
-        passed = False
-        for identity, (shape, unknown) in list(self._unknown.items()):
-            if identity in self._written:
-                continue
-            parts = _parts(shape, self._objects[identity])
-            evidence = [(name, part) for name, part in parts if not _is_interned(part)] or parts
-            for candidates in sorted((sharing[shape.kind, name, id(part)] for name, part in evidence), key=len):
-                while candidates and id(candidates[-1]) in self._objects:
-                    candidates.pop()
-                if candidates:
-                    self.decoded(shape, candidates.pop(), unknown)
-                    passed = True
-                    break
-        return passed
+        self.pass_on(original, state)
+        return visiting(self, encode, state)
 
 
-def _parts(shape: Shape, value: Any) -> list[tuple[str, Any]]:
-    if isinstance(value, dict):
-        return list(value.items())
-    if isinstance(value, (list, tuple)):
-        return list(zip(shape.fields or (), value, strict=False))
-    names: Any = shape.fields or getattr(value, "__dataclass_fields__", ())
-    return [(name, getattr(value, name, None)) for name in names]
-
-
-def _is_interned(value: Any) -> bool:
-    if isinstance(value, (str, bytes, tuple)):
-        return len(value) <= (0 if isinstance(value, tuple) else 1)
-    return value is None or isinstance(value, Enum) or (isinstance(value, int) and -5 <= value <= 256)
+def _on_copy(original: Any, copy: Any) -> None:
+    # During a conversion, a constructor may copy its fields.
+    unknown = visitor.get() or getattr(calling.get(), "unknown", None)
+    if isinstance(unknown, UnknownFields):
+        unknown.pass_on(original, copy)
 
 
 def _restore(written: Any, unknown: Any) -> None:

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import collections.abc
 import dataclasses
-from collections import defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from datetime import time
 from decimal import Decimal
 from enum import Enum
+from functools import cache
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
@@ -76,6 +77,7 @@ class Converters:
         self._scalars = STORED_SCALARS if stored else SCALARS
         self._classes: dict[type, Converter] = {}
         self._unfinished: set[type] = set()
+        self.has_decimals = False
         self.has_tagged_classes = False
         """Whether any annotation so far had a class in a union."""
         self.is_unbounded = False
@@ -98,6 +100,7 @@ class Converters:
             annotation = getattr(annotation, "__supertype__", None) or annotation.__value__
         origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
         self.is_unbounded |= origin in (Any, object) or origin in self._unfinished or is_message(origin)
+        self.has_decimals |= origin is Decimal
         if origin in self._scalars:
             return self._scalars[origin]
         if origin in (Union, UnionType):
@@ -141,6 +144,8 @@ class Converters:
         hints = hints_of(kind)
         fields = {field: self.of(hints.get(field, Any)) for field in shape.fields or ()}
         if dataclasses.is_dataclass(kind):
+            for one in dataclasses.fields(kind) if self._stored else ():
+                fields[one.name] = _like_default(fields[one.name], one.default_factory)
             return of_dataclass(kind, fields, stored=self._stored)
         return of_named_tuple(kind, fields)
 
@@ -169,6 +174,25 @@ def _outline(kind: Any) -> Shape | None:
     if dataclasses.is_dataclass(kind) and isinstance(kind, type):
         return Shape(kind, name_of(kind), tuple(field.name for field in dataclasses.fields(kind)))
     return Shape(kind, name_of(kind), kind._fields) if issubclass(kind, tuple) and hasattr(kind, "_fields") else None
+
+
+def _like_default(converter: Converter, factory: Any) -> Converter:
+    """Return the converter of a field of the state, which reads a dictionary as the kind that its default is."""
+    if factory in (dataclasses.MISSING, dict, list, set) or converter.shape is not None:
+        return converter
+    default, decode = cache(factory), converter.decode
+    return converter._replace(decode=lambda value: _like(default, decode(value)))
+
+
+def _like(factory: Callable[[], Any] | None, value: Any) -> Any:
+    """Return a dictionary as a ``defaultdict``, ``Counter`` or ``OrderedDict`` if ``factory`` makes one."""
+    if factory is None or type(value) is not dict:
+        return value
+    model = factory()
+    if type(model) is defaultdict:
+        inner = model.default_factory
+        return defaultdict(inner, {key: _like(inner, one) for key, one in value.items()})
+    return type(model)(value) if type(model) in (Counter, OrderedDict) else value
 
 
 def _tagging(converter: Converter) -> Converter:

@@ -1,7 +1,10 @@
 """Stored data keeps its meaning when classes change, in a deployment and in a rollback."""
 
-from copy import deepcopy
+import pickle
+from collections import Counter, OrderedDict, defaultdict
+from copy import copy, deepcopy
 from dataclasses import dataclass, field, make_dataclass, replace
+from decimal import Decimal
 from types import new_class
 from typing import NamedTuple, TypedDict
 
@@ -11,7 +14,7 @@ import pytest
 
 from orbit_net._cluster.actors.durable.header import Header
 from orbit_net._cluster.actors.durable.schema import ActorSchema
-from orbit_net.actors import Actor, stored_as
+from orbit_net.actors import Actor, stored_as, transactional
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from orbit_net.proto.orbit.shared import KeyProto
 from support.scripted_actors import run, scripted
@@ -161,6 +164,12 @@ def set_line(index, make):
         (lambda self, line: self.state.lines.insert(0, line("oil", 1)), [("oil", ""), ("tea", "1"), ("rice", "2")]),
         (lambda self, line: self.state.lines.pop(0), [("rice", "2")]),
         (set_line(0, lambda old, line: replace(old, count=7)), [("tea", "1"), ("rice", "2")]),
+        (set_line(0, lambda old, line: line(old.item, 7)), [("tea", ""), ("rice", "2")]),
+        (set_line(0, lambda old, line: replace(copy(old), item="oil", count=7)), [("oil", "1"), ("rice", "2")]),
+        (
+            lambda self, line: self.state.lines.append(deepcopy(self.state.lines[0])),
+            [("tea", "1"), ("rice", "2"), ("tea", "1")],
+        ),
         (set_line(0, lambda old, line: line("oil", 1)), [("oil", ""), ("rice", "2")]),
         (
             lambda self, line: setattr(self.state, "lines", [replace(one, count=9) for one in self.state.lines[1:]]),
@@ -210,6 +219,49 @@ async def test_stored_named_tuple_and_typed_dict_may_gain_a_field_between_versio
         await deploy(old), lambda self: (self.state.value[0].insert(0, Point(0)), self.state.value[1].update(a=5))
     )
     assert await get(await deploy(new)) == ([NewPoint(0, 7), NewPoint(1, 2)], {"a": 5, "b": 2})
+
+
+async def test_named_tuple_passes_unknown_fields_only_to_its_copies(deploy):
+    def change(self):
+        [point] = self.state.value
+        self.state.value = [Point(point.x), point._replace(x=3), deepcopy(point), pickle.loads(pickle.dumps(point))]
+
+    await put(await deploy(holder(list[NewPoint])), [NewPoint(1, 2)])
+    await run(await deploy(holder(list[Point])), change)
+    assert await get(await deploy(holder(list[NewPoint]))) == [(1, 7), (3, 2), (1, 2), (1, 7)]
+
+
+@pytest.mark.parametrize("decorate", [transactional, lambda method: method])
+@pytest.mark.parametrize(("known", "value"), [(Charge, NewCharge(1, "x")), (Point, NewPoint(1, 2))])
+async def test_result_carries_unknown_fields_to_another_actor(deploy, decorate, known, value):
+    async def pop(self) -> known:
+        found = self.state.value
+        self.delete_state()
+        return found
+
+    async def pull(self) -> None:
+        state = self.state
+        state.value = await self.actor(old, "source").pop()
+
+    old, new = holder(known, pop=pop, pull=decorate(pull)), holder(type(value))
+    await put(await deploy(new, key="source"), value)
+    await put(await deploy(old), known(0))
+    await (await deploy(old)).pull()
+    assert await get(await deploy(new)) == value
+
+
+@pytest.mark.parametrize("inner", [Counter, lambda: defaultdict(int), lambda: OrderedDict(pen=0)])
+async def test_dictionary_is_read_as_the_kind_of_its_default(deploy, inner):
+    def add(self):
+        for name in [*self.state.stock, str(len(self.state.stock))]:
+            self.state.stock[name]["pen"] += 1
+
+    default = field(default_factory=lambda: defaultdict(inner))
+    kind = scripted(make_dataclass("Stock", [("stock", dict[str, dict[str, int]], default)]))
+    for _ in range(2):
+        await run(await deploy(kind), add)
+    stock = await run(await deploy(kind), lambda self: self.state.stock)
+    assert (stock, type(stock["0"])) == ({"0": {"pen": 2}, "1": {"pen": 1}}, type(inner()))
 
 
 def messages(*, new):
@@ -293,6 +345,23 @@ async def test_idempotency_key_is_recognised_after_a_code_rollback(deploy):
     with pytest.raises(InvocationFailed, match="already used"):
         await new.pay(NewPayment(5, "gift"))
     assert await (await deploy(account(Payment), idempotency_key="k")).pay(Payment(5)) == 1
+
+
+@pytest.mark.parametrize("first", ["10", "10.0", "1E+1"])
+@pytest.mark.parametrize("has_notes", [False, True])
+async def test_equal_decimals_are_the_same_arguments(deploy, store, first, has_notes):
+    kind = account(Decimal)
+    await (await deploy(kind, idempotency_key="k")).pay(Decimal(first))
+    if not has_notes:  # as 0.2.0 has saved it
+        stored = store.document("Account")
+        stored["keys"].pop("notes", None)
+        store.put("Account", stored)
+    keyed = await deploy(kind, idempotency_key="k")
+    for same in (first, "10", "10.00") if has_notes else (first,):
+        assert await keyed.pay(Decimal(same)) == 1
+    for other in ("1", "100", f"10.{'0' * 40}1", "1E+999999"):
+        with pytest.raises(InvocationFailed, match="already used"):
+            await keyed.pay(Decimal(other))
 
 
 # --- renamed classes ---
