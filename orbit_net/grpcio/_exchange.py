@@ -235,11 +235,11 @@ class Exchange:
         self.stream = stream = channel.request(method._path, method._cardinality, Payload, Payload, **self._options)
         return stream
 
-    async def run(self) -> None:
-        """Run the call to its end. Raises nothing but a cancellation, which cancels the call."""
+    async def run(self, interrupted: Ending = CANCELLED) -> None:
+        """Run the call to its end. Raises nothing but a cancellation, which ends the call as ``interrupted``."""
         if self.ending is not None:
             return
-        ending, stream = CANCELLED, self.stream
+        ending, stream = interrupted, self.stream
         try:
             if stream is None:
                 stream = self.create_stream(self.native_channel())

@@ -289,6 +289,12 @@ def is_loop_shutdown(error: BaseException) -> bool:
     return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
 
 
+def cancellation_probe() -> Callable[[], int]:
+    """Return a function that is true once asyncio has cancelled the current task, even before that task runs again."""
+    probe: Callable[[], int] = asyncio_module().current_task().cancelling if _is_asyncio(running_loop()) else int
+    return probe
+
+
 def mark_coroutine_function(function: Any) -> None:
     """Make a plain function that returns an awaitable count as a coroutine function, for ``unittest.mock``."""
     if sys.version_info >= (3, 12):

@@ -19,7 +19,7 @@ import anyio
 from grpclib.const import Status
 from h2.errors import ErrorCodes
 
-from orbit_net._base.aio.backend import clock, is_loop_shutdown
+from orbit_net._base.aio.backend import cancellation_probe, clock, is_loop_shutdown
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
@@ -244,6 +244,7 @@ class Connection:
         self._timers: ConnectionTimers | None = None
         self.tasks: RecurringTasks | None = None
         self._ending = False
+        self._is_cancelled: Callable[[], int] = int
         self._reading = self._writing = True
         self._ended = Signal()  # set when the reader, the writer or the connection ends
         self._read_scope = anyio.CancelScope()
@@ -267,11 +268,13 @@ class Connection:
                     await self._ended.wait()
         except BaseException as error:  # noqa: BLE001 - a bug here or in a custom byte stream ends only this connection
             reraise_fatal(error)
-            if not is_loop_shutdown(error):
+            if is_loop_shutdown(error):
+                self.error = InternalError("the connection's task was cancelled, as when the event loop shuts down")
+            else:
                 _log.exception("internal error in %r", self)
-            self.error = InternalError(f"the connection failed: {shown(error)}")
+                self.error = InternalError(f"the connection failed: {shown(error)}")
         finally:
-            self.closed = True
+            self.closed, self._is_cancelled = True, int
             if self._timers is not None:
                 self._timers.stop()
                 self.writer.stop()
@@ -281,6 +284,10 @@ class Connection:
             self.notify_owner()
 
     def _begin(self, tasks: Tasks) -> ConnectionTimers:
+        # asyncio.run() cancels all tasks at once. A call from the cleanup of one must wait for a new connection. A
+        # custom byte stream is left out, since it may cancel the task for a timeout of its own and then continue.
+        if self.client and hasattr(self._transport, "send_now"):
+            self._is_cancelled = cancellation_probe()
         now = anyio.current_time()
         self.wire.tick(now)
         born = now if self._began is None else self._began
@@ -309,7 +316,7 @@ class Connection:
     @property
     def can_open(self) -> bool:
         """Whether a new HTTP/2 stream can be opened on this connection now."""
-        return not (self.closed or self._ending) and self._state.can_open
+        return not (self.closed or self._ending or self._is_cancelled()) and self._state.can_open
 
     async def wait_closed(self) -> None:
         """Wait until the connection has ended. Its byte stream may still be closing."""

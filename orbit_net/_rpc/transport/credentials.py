@@ -12,9 +12,9 @@ from threading import Lock
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self
 
 import anyio
-import anyio.to_thread
 from anyio.streams.tls import TLSAttribute
 
+from orbit_net._base.aio.threads import run_blocking
 from orbit_net._base.fork import reset_in_child
 from orbit_net._base.permissions import warn_of_readers
 from orbit_net._base.public import set_module
@@ -232,11 +232,11 @@ class Credentials:
                 while True:
                     await anyio.sleep(interval)
                     # In a thread: the disk or the provider may hang.
-                    await anyio.to_thread.run_sync(self._poll, abandon_on_cancel=True)
+                    await run_blocking(self._poll)
 
     async def _before_handshake(self) -> None:
         if self.config.poll_interval == 0:
-            await anyio.to_thread.run_sync(self._poll, abandon_on_cancel=True)
+            await run_blocking(self._poll)
 
     def _poll(self) -> None:
         # One poll at a time: a provider that hangs holds one thread, and other handshakes use the old certificates.
@@ -338,7 +338,7 @@ class Credentials:
         context = self._context
         if self._unchecked is None or self._unchecked[0] is not context:
             try:
-                unchecked = await anyio.to_thread.run_sync(self._build, abandon_on_cancel=True)
+                unchecked = await run_blocking(self._build)
             except ConfigurationError as error:
                 if self._unchecked is None:
                     raise ConnectError(f"no TLS connection to {target}: {error}") from error

@@ -12,6 +12,7 @@ import anyio
 from anyio.abc import SocketAttribute, SocketListener
 from anyio.streams.tls import TLSAttribute
 
+from orbit_net._base.aio.threads import run_blocking
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
@@ -156,13 +157,20 @@ def need_sockets(address: Address) -> None:
 async def lookup(address: TcpAddress) -> list[TcpAddress]:
     """Return all addresses of a host, in the system's order; raises :class:`ConnectError` when it has none."""
     try:
-        found = await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
+        found = await _address_info(address)
     except (OSError, UnicodeError) as error:
         if address.host.lower().endswith(".localhost"):  # loopback (RFC 6761 §6.3), which not every libc knows
             return await lookup(TcpAddress("localhost", address.port))
         raise ConnectError(f"cannot connect to {address}: {error}") from error
     # Already sorted by RFC 6724. The caller interleaves the families.
     return [TcpAddress(str(host), int(port)) for *_, (host, port, *_) in found]
+
+
+async def _address_info(address: TcpAddress) -> Sequence[Any]:
+    try:
+        return await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
+    except RuntimeError:  # asyncio's executor rejects jobs once the main thread has ended
+        return await run_blocking(lambda: _socket.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM))
 
 
 def _reason(error: OSError) -> str:

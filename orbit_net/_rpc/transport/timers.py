@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import current_backend, is_loop_shutdown
 from orbit_net._base.aio.lifecycle import opened_elsewhere
 from orbit_net._base.public import set_module
 
@@ -43,6 +43,7 @@ class Timers:
 
     __slots__ = (
         "_backend",
+        "_callback",
         "_changed",
         "_heap",
         "_live",
@@ -66,6 +67,8 @@ class Timers:
         self._order = count()
         self._changed: Wakeup | None = None
         self._sleeping_until = float("inf")
+        self._callback: Any = None
+        """The handle of the event loop's callback that has replaced the task."""
 
     def __len__(self) -> int:
         return self._live
@@ -76,8 +79,11 @@ class Timers:
         heappush(self._heap, timer)
         self._live += 1
         # Most deadlines are later than the earliest one, and need no wake-up.
-        if when < self._sleeping_until and self._changed is not None:
-            self._changed.set()
+        if when < self._sleeping_until:
+            if self._changed is not None:
+                self._changed.set()
+            elif self._callback is not None:
+                self._schedule(when)
         return timer
 
     def check_home(self, kind: str) -> None:
@@ -112,9 +118,33 @@ class Timers:
                 self._sleeping_until = self._heap[0][0]
                 with self.new_scope(deadline=self._sleeping_until):
                     await changed.wait()
+        except BaseException as error:
+            # asyncio has cancelled all tasks. Calls from their cleanup still need deadlines, or the exit could hang.
+            if is_loop_shutdown(error) and not error.args:  # a cancel scope, as of close(), gives a message
+                self._schedule(here.clock())
+            raise
         finally:
             self._changed = None
             self.now, self.new_scope, self.new_wakeup = anyio.current_time, anyio.CancelScope, anyio.Event
+
+    def _schedule(self, when: float) -> None:
+        here = self._backend
+        assert here is not None
+        assert here.call_at is not None
+        if self._callback is not None:
+            self._callback.cancel()
+        self._sleeping_until = when
+        self._callback = here.call_at(when, self._on_callback)
+
+    def _on_callback(self) -> None:
+        self._sleeping_until = float("inf")
+        if self._live and self._backend is not None:
+            self._backend.spawn(self._expire_once)  # anyio needs a task. This one ends in its first step.
+
+    async def _expire_once(self) -> None:
+        self._expire(self.now())
+        if self._heap:
+            self._schedule(self._heap[0][0])
 
     def _expire(self, now: float) -> None:
         heap = self._heap

@@ -15,7 +15,7 @@ from orbit_net._base.aio.backend import asyncio_module
 from orbit_net._base.aio.tasks import Signal
 from orbit_net.grpcio._common import describe
 from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
-from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Exchange
+from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Ending, Exchange
 from orbit_net.grpcio._types import StatusCode
 from orbit_net.grpcio.aio import _base_call as base
 from orbit_net.grpcio.aio._errors import AioRpcError as AioRpcError
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterable
 
     from orbit_net import client
-    from orbit_net.grpcio._exchange import Ending, Payload
+    from orbit_net.grpcio._exchange import Payload
     from orbit_net.grpcio.aio._typing import DoneCallbackType, RequestIterableType
 
 _log = logging.getLogger("orbit_net.grpcio")
@@ -35,6 +35,8 @@ MIXED_STYLES: Final = "a call cannot mix an iterator with read(), write() or don
 FINISHED: Final = "RPC already finished."
 HALF_CLOSED: Final = "cannot write after done_writing()"
 _OK: Final = StatusCode.OK
+_INTERRUPTED: Final = Ending(StatusCode.UNAVAILABLE, "the call's task was cancelled, as when the event loop shuts down")
+"""Not CANCELLED, whose ``CancelledError`` would silently end the task that reads the call."""
 
 
 class AioExchange(Exchange):
@@ -53,7 +55,7 @@ class AioExchange(Exchange):
     def start(self) -> None:
         if self.ending is None:
             self.method._channel._calls.add(self)
-            self._task = Background(self.run)
+            self._task = Background(partial(self.run, _INTERRUPTED))
 
     def start_with(self, request: Any, *, park: bool) -> None:
         """Start a call that has a single request."""
