@@ -8,7 +8,8 @@ Needs the extra ``compiler``. The generated code needs only orbit_net itself.
 
 ``inputs`` finds the files, and ``frontend`` turns them, or protoc's descriptors, into a tree of declarations. ``build``
 passes that to ``symbols`` (the class of each type), ``services`` (with ``model``, ``names``, ``stub``, ``base`` and
-``descriptors``) and ``messages`` (with ``members``, ``namespace`` and ``fields``). ``output`` writes the result.
+``descriptors``) and ``messages`` (with ``members``, ``namespace`` and ``fields``). ``fallback`` resolves collisions of
+names, ``sharing`` keeps what other runs have generated, and ``output`` writes the result.
 """
 
 from .build import compile_protos

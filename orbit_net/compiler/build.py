@@ -2,25 +2,36 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from itertools import chain
+from typing import TYPE_CHECKING, NamedTuple
 
 from .dependencies import with_classes
 from .errors import CompileError
 from .frontend import read_files
+from .frontend.file_names import check_name
 from .inputs import find_inputs
 from .messages import generate_messages
+from .model import modules
 from .parameters import Parameters
 from .placement import on_path, refuse_without_package
+from .renames import renamed_members, renamed_services, renamed_types
 from .services import generate_services
 from .symbols import Symbols
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Sequence
     from pathlib import Path
 
     from .frontend.tree import File
 
-__all__ = ["compile_protos", "generate_files"]
+__all__ = ["Generated", "compile_protos", "generate_files"]
+
+
+class Generated(NamedTuple):
+    """The generated source by relative path, and a line for each declaration that got a fallback name."""
+
+    files: dict[str, str]
+    renames: Iterator[str]
 
 
 def compile_protos(
@@ -29,28 +40,53 @@ def compile_protos(
     """Compile ``.proto`` files, and return the generated Python source by relative file path.
 
     The output has the message classes and, for each protobuf package with services, a stub module named ``module``.
-    ``files`` are ``.proto`` files, directories or glob patterns. Pass all files of a protobuf package together, because
-    its messages become one Python package. Set ``on_path`` if the output directory will be on ``sys.path`` (``import
-    greeter``); otherwise it must itself be imported as a package. Raises :class:`CompileError` for a missing or invalid
-    file.
+    ``files`` are ``.proto`` files, directories, glob patterns, buf configurations or descriptor sets. Pass all files of
+    a protobuf package together, because its messages become one Python package. Set ``on_path`` if the output directory
+    will be on ``sys.path`` (``import greeter``); otherwise it must itself be imported as a package. Raises
+    :class:`CompileError` for a missing or invalid file.
     """
     parameters = Parameters(module, messages=True, on_path=on_path)
     inputs = find_inputs(files, proto_paths)
     parsed = read_files(inputs)
     try:
-        return generate_files(parsed, inputs.names, parameters)
+        return generate_files(parsed, inputs.names, parameters).files
     except CompileError as error:
         raise CompileError(*map(inputs.shown, error.mistakes)) from error
 
 
-def generate_files(files: Sequence[File], names: Collection[str], parameters: Parameters) -> dict[str, str]:
-    """Return the generated files for the ``names`` among ``files``, each of which follows its imports."""
-    symbols = Symbols(files)
-    generated = generate_services(files, names, symbols, parameters.module)
+def generate_files(
+    files: Sequence[File],
+    names: Collection[str],
+    parameters: Parameters,
+    kept: Collection[str] = (),
+    present: Collection[str] = (),
+) -> Generated:
+    """Generate Python from linked files.
+
+    Args:
+        files: All files, each after its imports.
+        names: The files to generate messages and stubs for.
+        parameters: The options.
+        kept: More files to generate messages for.
+        present: The paths of the modules that are in the output folder already.
+    """
+    for file in files:
+        check_name(file.name)
+    if parameters.on_path:  # google_ is still called google here
+        present = [*present, *(path.replace("_/", "/", 1) for path in present if path.partition("/")[0].endswith("_"))]
+    symbols = Symbols(files, present)
+    stubs = modules(files, set(names), symbols)
+    generated = generate_services(stubs, symbols, parameters.module)
+    renames = renamed_services(stubs, symbols, parameters.module)
     if not parameters.messages:
-        return generated
-    needed = with_classes(names, files)
+        if line := next(renamed_types(files, symbols), None):
+            raise CompileError(f"{line}, but not with betterproto2's plugin; add the option messages")
+        return Generated(generated, renames)
+    needed = with_classes([*names, *kept], files)
     if parameters.on_path:
         refuse_without_package(needed)
     generated |= generate_messages(needed, symbols, generated)
-    return dict(sorted((on_path(generated) if parameters.on_path else generated).items()))
+    renames = chain(
+        renamed_types(needed, symbols, on_path=parameters.on_path), renamed_members(needed, symbols), renames
+    )
+    return Generated(dict(sorted((on_path(generated) if parameters.on_path else generated).items())), renames)

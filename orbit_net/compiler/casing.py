@@ -19,7 +19,7 @@ def pascal_case(name: str) -> str:
 
 def snake_case(name: str) -> str:
     """Return the name of a field or a method. A name with an underscore, or without a capital, is not split."""
-    return identifier(name if "_" in name or name.islower() else _BOUNDARY.sub("_", name).lower())
+    return name if "_" in name or name.islower() else _BOUNDARY.sub("_", name).lower()
 
 
 def identifier(name: str) -> str:

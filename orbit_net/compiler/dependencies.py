@@ -18,7 +18,7 @@ _OPTIONS = "google/protobuf/descriptor.proto"
 
 
 def closure(names: Collection[str], files: Sequence[File]) -> list[File]:
-    """Return the files of these names and all that they import, in the order of ``files``."""
+    """Return the files of these names and all that they import, each after its imports."""
     return _reached(names, files, _imports)
 
 
@@ -63,12 +63,13 @@ def _imports(file: File) -> list[str]:
 
 def _reached(names: Collection[str], files: Sequence[File], needs: Callable[[File], Iterable[str]]) -> list[File]:
     by_name = {file.name: file for file in files}
-    found: set[str] = set()
-    waiting = list(names)
-    while waiting:
-        name = waiting.pop()
-        if name in by_name and name not in found:
-            found.add(name)
-            waiting += needs(by_name[name])
-    # Each file follows its imports, so a reader can load them one by one.
-    return [file for file in files if file.name in found]
+    # Depth first from the sorted names: compilers and users list files in different orders.
+    found: list[File] = []
+    stack: list[tuple[File | None, Iterator[str]]] = [(None, iter(sorted(names)))]
+    while stack:
+        name = next(stack[-1][1], None)
+        if name is None:
+            found += filter(None, [stack.pop()[0]])
+        elif file := by_name.pop(name, None):
+            stack.append((file, iter(needs(file))))
+    return found

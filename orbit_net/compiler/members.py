@@ -1,4 +1,4 @@
-"""Chooses the Python names of protobuf message fields and enum values."""
+"""Chooses the Python names of protobuf message fields, rpcs and enum values."""
 
 from __future__ import annotations
 
@@ -7,47 +7,45 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import betterproto2
 
-from .casing import identifier, snake_case
-from .errors import CompileError
-from .frontend.locations import mistake
-from .reserved_names import FIELDS, free_name
+from .casing import snake_case
+from .fallback import assign_names
+from .reserved_names import FIELDS, METHODS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Sequence
 
-    from .frontend.tree import Enum, EnumValue, Field, Message, Node
+    from .frontend.tree import Enum, EnumValue, Field, Message, Method, Node, Service
 
-__all__ = ["field_names", "value_names"]
+__all__ = ["field_names", "method_names", "usual_value_names", "value_names"]
 
 N = TypeVar("N", bound="Node")
 
 
 def field_names(message: Message) -> dict[str, Field]:
-    """Return the fields by their attribute names. Raises CompileError if two get the same one."""
-    return _unique(message, "fields", ((free_name(snake_case(one.name), FIELDS), one) for one in message.fields))
+    """Return the fields by their attribute names."""
+    return _attributes(message.fields, FIELDS)
+
+
+def method_names(service: Service) -> dict[str, Method]:
+    """Return the rpcs by the names of their methods."""
+    return _attributes(service.methods, METHODS)
 
 
 def value_names(enum: Enum, class_name: str) -> dict[str, EnumValue]:
-    """Return the values by their member names, which lack the name of the enum if all start with it.
+    """Return the values by their member names."""
+    names = assign_names(usual_value_names(enum), lambda name: not _is_member(class_name, name))
+    return {names[value.name]: value for value in enum.values}
 
-    Raises CompileError if two get the same name, or if a Python enum cannot have one of them.
-    """
+
+def usual_value_names(enum: Enum) -> dict[str, str]:
+    """Return each value's name before the fallback rule: without the name of the enum, if all start with it."""
     prefix = _prefix(enum)
-    members = _unique(enum, "values", ((identifier(one.name.removeprefix(prefix)), one) for one in enum.values))
-    for name, value in members.items():
-        if not _is_member(class_name, name):
-            text = f"{enum.full_name}.{value.name}: Python's enums cannot have a value called {name}"
-            raise CompileError(mistake(value, text))
-    return members
+    return {value.name: value.name.removeprefix(prefix) for value in enum.values}
 
 
-def _unique(owner: Node, kind: str, named: Iterable[tuple[str, N]]) -> dict[str, N]:
-    found: dict[str, N] = {}
-    for name, node in named:
-        if found.setdefault(name, node) is not node:
-            text = f"{owner.full_name}: the {kind} {found[name].name} and {node.name} both become {name}; rename one"
-            raise CompileError(mistake(node, text))
-    return found
+def _attributes(nodes: Sequence[N], inherited: frozenset[str]) -> dict[str, N]:
+    names = assign_names({node.name: snake_case(node.name) for node in nodes}, inherited.__contains__)
+    return {names[node.name]: node for node in nodes}
 
 
 def _prefix(enum: Enum) -> str:
@@ -67,10 +65,8 @@ def _is_member(enum: str, name: str) -> bool:
     def body(namespace: dict[str, Any]) -> None:
         namespace[name] = 0
 
-    if name[0].isupper():
+    if name[0].isupper() or name.endswith("___"):  # the latter ends every search for a fallback
         return True
-    if name.startswith("__"):
-        return False  # it would be mangled
     try:
         # The reserved names (mro, _sunder_, methods) differ between versions of Python, so try it.
         made: Any = types.new_class(enum, (betterproto2.Enum,), exec_body=body)

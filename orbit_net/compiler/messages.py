@@ -19,8 +19,8 @@ from .layout import call, collection
 from .marker import MARK, PLAIN_PACKAGE
 from .members import field_names, value_names
 from .namespace import Namespace
-from .reserved_names import FIELDS, free_name
-from .symbols import POOL_MODULE, declarations
+from .reserved_names import ENUM_ATTRIBUTES, FIELDS, free_name
+from .symbols import POOL_MODULE, children, declarations
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -48,21 +48,18 @@ _BASES: Final = {
 def generate_messages(files: Iterable[File], symbols: Symbols, others: Iterable[str]) -> dict[str, str]:
     """Return the modules of messages, the packages around them and the message pool, by their paths.
 
-    ``others`` are the paths of the other modules that are generated. Raises CompileError for names that collide.
+    ``others`` are the paths of the stub modules. Raises CompileError if one is named like a class.
     """
     packages: dict[str, list[File]] = {}
     for file in sorted(files, key=lambda file: file.name):
-        packages.setdefault(file.full_name, []).append(file)
+        packages.setdefault(symbols.packages[file.full_name], []).append(file)
     generated = {f"{POOL_MODULE}.py": _POOL}
     modules = [path.removesuffix(".py").replace("/", ".") for path in (*generated, *others)]
-    submodules: dict[str, set[str]] = defaultdict(set)
-    for module in (*packages, *modules):
-        while module:
-            module, _, name = module.rpartition(".")
-            submodules[module].add(name)
+    submodules = children([*packages, *modules])
     generated |= {_path(package): PLAIN_PACKAGE for package in submodules}
     for package, sources in packages.items():
-        generated[_path(package)] = _ModuleWriter(package, sources, symbols, submodules[package]).text()
+        below = submodules[package] | symbols.present[package]
+        generated[_path(package)] = _ModuleWriter(package, sources, symbols, below).text()
     return generated | {"py.typed": ""}
 
 
@@ -80,7 +77,7 @@ class _ModuleWriter:
         nodes = sorted((node for file in files for node in declarations(file)), key=lambda node: symbols[node].name)
         self._classes = {symbols[node].name: node for node in nodes}
         for name in sorted(self._classes.keys() & submodules):
-            text = f"the module {f'{package}.{name}'.lstrip('.')} would replace the class {name}; rename one"
+            text = f"the module {f'{package}.{name}'.lstrip('.')} would replace the class {name}; change module=NAME"
             raise CompileError(mistake(self._classes[name], text))
         self._fields = {node: field_names(node) for node in nodes if isinstance(node, Message)}
         self._extensions: dict[str, dict[str, Field]] = defaultdict(dict)
@@ -111,7 +108,7 @@ class _ModuleWriter:
         if any(member != value.name for member, value in members.items()):
             values = [f'"{value.name}": {value.number}' for value in enum.values]
             properties += "\n" + collection("    __proto_values__ = {", values, "}")
-        body = _members((f"    {member} = {value.number}", value) for member, value in members.items())
+        body = _members((_enum_member(member, value.number), value) for member, value in members.items())
         head = f"class {name}({self._names.runtime('ClosedEnum' if is_closed(enum) else 'Enum')}):"
         return _class(head, full_comment(enum), properties, body)
 
@@ -154,6 +151,11 @@ class _ModuleWriter:
             lines.append(f'        if self.is_set("{attribute}"):')
             lines.append(call(f"            {warn}", [f'"{name}.{attribute} is deprecated"', category], ")"))
         return "\n".join(lines)
+
+
+def _enum_member(name: str, number: int) -> str:
+    # Python lets a member replace an attribute of int or Enum, and mypy objects to some of them.
+    return f"    {name} = {number}" + ("  # type: ignore[assignment, unused-ignore]" if name in ENUM_ATTRIBUTES else "")
 
 
 def _class(head: str, comment: str, *blocks: str) -> str:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from .casing import pascal_case, snake_case
+from .casing import pascal_case
 from .comments import main_comment
 from .dependencies import closure
-from .errors import CompileError
-from .frontend.locations import mistake
-from .reserved_names import METHODS, free_name
+from .fallback import assign_names
+from .members import method_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
@@ -64,16 +63,14 @@ class Module:
     """The services of one proto package, and the files that define them, each after its imports."""
 
     package: str
+    python_package: str
     files: Sequence[str]
     services: Sequence[Service]
     sources: Sequence[tree.File]
 
 
 def modules(files: Sequence[tree.File], wanted: Collection[str], symbols: Symbols) -> list[Module]:
-    """Return a module for each package that has services in the ``wanted`` ones of ``files``, ordered by their names.
-
-    Raises CompileError if two services, or two of their rpcs, would need the same name in Python.
-    """
+    """Return a module for each package that has services in the ``wanted`` ones of ``files``, ordered by name."""
     packages: dict[str, list[tree.File]] = {}
     # protoc lists files in the order of the command and of their imports; what is generated must not depend on it.
     for file in sorted(files, key=lambda file: file.name):
@@ -82,31 +79,30 @@ def modules(files: Sequence[tree.File], wanted: Collection[str], symbols: Symbol
     return [_module(package, packages[package], files, symbols) for package in sorted(packages)]
 
 
+def _service_names(files: Iterable[tree.File]) -> dict[str, str]:
+    """Return what precedes ``Stub`` and ``Base`` for each service in the files of one package, by its proto name."""
+    # The suffix takes part, because ``NoneStub`` is no keyword.
+    names = assign_names({f"{one.name}Stub": f"{pascal_case(one.name)}Stub" for file in files for one in file.services})
+    return {proto.removesuffix("Stub"): "".join(name.rsplit("Stub", 1)) for proto, name in names.items()}
+
+
 def _module(package: str, files: Sequence[tree.File], all_files: Sequence[tree.File], symbols: Symbols) -> Module:
-    declared = [service for file in files for service in file.services]
-    services = [_service(service, symbols) for service in declared]
+    classes = _service_names(files)
+    services = [_service(service, classes[service.name], symbols) for file in files for service in file.services]
     names = [file.name for file in files]
-    _refuse_twins(
-        f"the services {{}} of package {package or '(none)'}", (service.name for service in services), declared
-    )
     # By name: to move a service within its file must not change what is generated.
     services.sort(key=lambda service: service.name)
-    return Module(package, names, services, closure(names, all_files))
+    return Module(package, symbols.packages[package], names, services, closure(names, all_files))
 
 
-def _service(service: tree.Service, symbols: Symbols) -> Service:
-    name, full_name = pascal_case(service.name), service.full_name
-    if not name.isidentifier():
-        raise CompileError(mistake(service, f"the service {full_name} has no name that Python can have; rename it"))
-    methods = [_method(method, full_name, symbols) for method in service.methods]
-    # ``GetUser`` and ``get_user`` are two rpcs in a proto, and one method in Python.
-    _refuse_twins(f"the rpcs {{}} of {full_name}", (method.name for method in methods), service.methods)
-    return Service(name, full_name, methods, main_comment(service))
+def _service(service: tree.Service, name: str, symbols: Symbols) -> Service:
+    methods = [_method(*each, service.full_name, symbols) for each in method_names(service).items()]
+    return Service(name, service.full_name, methods, main_comment(service))
 
 
-def _method(method: tree.Method, service: str, symbols: Symbols) -> Method:
+def _method(name: str, method: tree.Method, service: str, symbols: Symbols) -> Method:
     return Method(
-        name=free_name(snake_case(method.name), METHODS),
+        name=name,
         route=f"/{service}/{method.name}",
         request=symbols[method.targets[0]],
         reply=symbols[method.targets[1]],
@@ -114,13 +110,3 @@ def _method(method: tree.Method, service: str, symbols: Symbols) -> Method:
         server_streaming=method.streams[1],
         comment=main_comment(method),
     )
-
-
-def _refuse_twins(what: str, names: Iterable[str], declared: Iterable[tree.Node]) -> None:
-    """Refuse two declarations of one name; ``names`` are those that they get in Python."""
-    owners: dict[str, str] = {}
-    for name, node in zip(names, declared, strict=True):
-        if name in owners:
-            both = what.format(f"{owners[name]} and {node.name}")
-            raise CompileError(mistake(node, f"{both} would both be called {name} in Python; rename one"))
-        owners[name] = node.name

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .casing import pascal_case
+from .casing import identifier, pascal_case
 from .layout import LINE_LENGTH, collection
+from .reserved_names import free_name
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -35,7 +36,7 @@ class Names:
         # that the same protos give the same text whatever the order in which protoc lists them.
         own_first = sorted(set(messages), key=lambda message: (message.package != self._package, message))
         for message in own_first:
-            qualified = f"{pascal_case(message.package)}{message.name}"
+            qualified = identifier(f"{pascal_case(message.package)}{message.name}")
             local = self._take(message.name, f"{message.name}Message" if qualified == message.name else qualified)
             self._messages[message] = local
             self._imports[relative_module(self._package, message.package), message.name] = local
@@ -76,7 +77,7 @@ class Names:
 
     def _take(self, name: str, otherwise: str) -> str:
         if name in self._taken:
-            name = otherwise
+            name = free_name(otherwise, frozenset())
         while name in self._taken:
             name += "_"
         self._taken.add(name)

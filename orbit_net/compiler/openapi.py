@@ -14,16 +14,15 @@ from .comments import comments_by_name
 from .errors import CompileError, Mistake
 from .frontend import read_files
 from .frontend.writer import serialize
-from .inputs import find_inputs
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
     from pathlib import Path
 
+    from .inputs import Inputs
 
-def openapi_text(files: Iterable[str], proto_paths: Sequence[Path] = ()) -> str:
+
+def openapi_text(inputs: Inputs) -> str:
     """Return the document as JSON. Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation."""
-    inputs = find_inputs(files, proto_paths)
     parsed, schema, methods = read_files(inputs), ApiSchema(), []
     for file in parsed:
         declared = schema.add([serialize(file, source_info=False)])

@@ -14,7 +14,7 @@ from .inputs import files_below
 from .marker import GRPCIO_MARK, PLAIN_PACKAGE, is_from_grpcio_tools, is_generated, sources_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
 __all__ = ["differences", "leftovers", "losses", "write"]
 
@@ -51,7 +51,9 @@ def stale_files(files: Mapping[str, str], directory: Path) -> list[str]:
     They come from deleted protos or from another run. Hand-written files and nested output directories are ignored.
     """
     is_grpcio_style = any(text.startswith(GRPCIO_MARK) for text in files.values())
-    found = _generated_in_grpcio_style(directory) if is_grpcio_style else _generated(directory, directory)
+    found = (
+        _generated_in_grpcio_style(directory) if is_grpcio_style else _generated(directory, directory, _is_generated)
+    )
     return sorted(name for name in found if name not in files)
 
 
@@ -62,7 +64,7 @@ def files_losing_messages(files: Mapping[str, str], directory: Path) -> dict[str
     they were deleted or not passed to this compiler run. Google's own protos are ignored.
     """
     kept = {name: sources_of(text) for name, text in files.items()}
-    found = {name: sources_of(_text(directory / name) or "") for name in files}
+    found = {name: sources_of(_text(directory / name) or "") for name in files if name.endswith(_PACKAGE)}
     lost = {
         name: [each for each in sources if each not in kept[name] and not each.startswith("google/")]
         for name, sources in found.items()
@@ -89,6 +91,17 @@ def write(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> 
     return changed
 
 
+def generated_modules(directory: Path) -> list[str]:
+    """Return the paths of the generated modules in ``directory``, also those below a hand-written package."""
+    return list(_generated(directory, directory, os.path.isfile))
+
+
+def generated_text(path: Path) -> str:
+    """Return the text of a generated file; an empty one for a file that is missing or hand-written."""
+    text = (_text(path) or "").replace("\r\n", "\n")
+    return text if is_generated(text) else ""
+
+
 def _is_replaceable(name: str, found: str | None, wanted: str) -> bool:
     return not found or is_generated(found) or (wanted.startswith(GRPCIO_MARK) and is_from_grpcio_tools(name, found))
 
@@ -103,14 +116,14 @@ def _text(path: Path) -> str | None:
     return path.read_bytes().decode("utf-8", "replace") if path.is_file() else None
 
 
-def _generated(folder: Path, top: Path) -> Iterator[str]:
-    """Yield the generated files of a folder and of the generated packages below it, and look into nothing else."""
+def _generated(folder: Path, top: Path, is_package: Callable[[Path], bool]) -> Iterator[str]:
+    """Yield the generated files of a folder and of the folders below it whose ``__init__.py`` ``is_package``."""
     for path in sorted(folder.iterdir()) if folder.is_dir() else ():
         if path.is_symlink():
             continue
         if path.is_dir():
-            if _is_generated(path / _PACKAGE) and not (path / _POOL).exists():
-                yield from _generated(path, top)
+            if is_package(path / _PACKAGE) and not (path / _POOL).exists():
+                yield from _generated(path, top, is_package)
         elif path.suffix == ".py" and _is_generated(path):
             yield path.relative_to(top).as_posix()
 

@@ -20,6 +20,8 @@ class Parameters:
     messages: bool = False
     # Whether the folder of the output is one that Python imports from, and not a package.
     on_path: bool = False
+    # The folder of the output, which protoc and buf do not pass to a plugin.
+    out: str = ""
 
     def __post_init__(self) -> None:
         if not self.module.isidentifier() or keyword.iskeyword(self.module):
@@ -29,13 +31,15 @@ class Parameters:
 
     @classmethod
     def parse(cls, text: str) -> Parameters:
-        """Read ``module=NAME``, ``messages`` and ``on_path``, separated by commas. Raises CompileError for others."""
+        """Read options that are separated by commas. Raises CompileError for an unknown one."""
         values: dict[str, str] = {}
         for option in filter(None, text.split(",")):
             key, _, value = option.partition("=")
-            if key not in {field.name for field in fields(cls)} or (key != "module" and value not in ("", "true")):
-                raise CompileError(f"unknown option {option!r}; known are module=NAME, messages and on_path")
+            if key not in {field.name for field in fields(cls)} or (
+                key not in ("module", "out") and value not in ("", "true")
+            ):
+                raise CompileError(f"unknown option {option!r}; known are module=NAME, out=DIR, messages and on_path")
             if key in values:
                 raise CompileError(f"option {key!r} is given twice")
             values[key] = value
-        return cls(values.get("module", cls().module), "messages" in values, "on_path" in values)
+        return cls(values.get("module", cls().module), "messages" in values, "on_path" in values, values.get("out", ""))

@@ -12,6 +12,7 @@ from pathlib import PurePosixPath
 from typing import TYPE_CHECKING
 
 from .errors import CompileError
+from .fallback import assign_names
 from .frontend.locations import mistake
 from .marker import PLAIN_PACKAGE
 
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     from .frontend.tree import File
 
-__all__ = ["on_path", "refuse_without_package"]
+__all__ = ["on_path", "refuse_without_package", "top_names"]
 
 # What generated code runs on, and google and grpc, which others have: a package of that name would hide theirs.
 _TAKEN = frozenset({*sys.stdlib_module_names, "anyio", "betterproto2", "dateutil", "google", "grpc", "grpclib"})
@@ -43,7 +44,7 @@ def on_path(files: Mapping[str, str]) -> dict[str, str]:
     its name: ``google_.protobuf``.
     """
     tops = {PurePosixPath(name).parts[0] for name in files if "/" in name}
-    names = {top: _free(top, tops) for top in tops}
+    names = top_names(tops)
     placed = {f"{name}/py.typed": "" for name in names.values()}
     for name, text in files.items():
         top, _, below = name.partition("/")
@@ -54,15 +55,9 @@ def on_path(files: Mapping[str, str]) -> dict[str, str]:
     return placed
 
 
-def _free(name: str, tops: set[str]) -> str:
-    while name in _TAKEN:
-        name += "_"
-        if name in tops:
-            raise CompileError(
-                f"the proto package {name.rstrip('_')} has a reserved name, and its replacement {name} is taken; "
-                "rename one"
-            )
-    return name
+def top_names(tops: Iterable[str]) -> dict[str, str]:
+    """Return the name on the path of each top-level package."""
+    return assign_names({top: top for top in tops}, _TAKEN.__contains__)
 
 
 def _absolute(text: str, level: int, names: Mapping[str, str]) -> str:

@@ -1,6 +1,8 @@
 """The protoc plugin ``protoc-gen-orbit_net``, which generates stubs, service bases and optionally messages.
 
-Run by protoc as ``--orbit_net_out=DIR --orbit_net_opt=messages``, or by buf, it writes what ``orbit-net gen`` writes.
+Run by protoc as ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, or by buf, it writes what ``orbit-net gen``
+writes. Without ``out`` it cannot see the folder, so it writes no ``__init__.py`` that only marks a package.
+
 Without the option ``messages``, run betterproto2's plugin with the same DIR to generate the messages. This plugin then
 adds a stub module and a descriptor module to each package that has services.
 """
@@ -8,17 +10,21 @@ adds a stub module and a descriptor module to each package that has services.
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.log.escape import printable
 
-from .build import generate_files
 from .errors import CompileError, Mistake
-from .frontend.descriptors import read_descriptors
 from .frontend.tree import Edition
 from .frontend.wire import delimited, number
+from .images import by_name
+from .inputs import Inputs
+from .marker import PLAIN_PACKAGE
+from .output import changed_files, generated_text
 from .parameters import Parameters
 from .raw import submessages
+from .sharing import generate_into
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -65,7 +71,7 @@ def generate(request: Any, raw: Mapping[str, bytes] | None = None) -> Any:
 
 def _response(descriptors: Iterable[bytes], names: Collection[str], parameter: str) -> bytes:
     try:
-        files = _files(descriptors, set(names), Parameters.parse(parameter))
+        files = _files(descriptors, names, Parameters.parse(parameter))
     except CompileError as error:
         return delimited(1, f"orbit_net: {error}") + _CAPABILITIES
     entries = (delimited(15, delimited(1, name) + delimited(15, text)) for name, text in files.items())
@@ -73,12 +79,21 @@ def _response(descriptors: Iterable[bytes], names: Collection[str], parameter: s
 
 
 def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Parameters) -> Mapping[str, str]:
-    files = read_descriptors(descriptors)
+    inputs = Inputs(tuple(sorted(names)), ()).with_descriptors(by_name(descriptors))
     if not parameters.messages:
         if parameters.on_path:
             raise CompileError("the plugin option on_path requires the option messages: add messages")
-        for file in files:
+        for name in inputs.names:
             # The messages of betterproto2's own plugin are right for proto3 only.
-            if file.name in names and file.edition is not Edition.PROTO3:
-                raise CompileError(Mistake("without the option 'messages', only files of proto3 are taken", file.name))
-    return generate_files(files, names, parameters)
+            if b"proto3" not in submessages(inputs.descriptors.get(name, b""), 12):
+                raise CompileError(Mistake("without the option 'messages', only files of proto3 are taken", name))
+    if not parameters.out:
+        files = generate_into(inputs, parameters, None).files
+        return {name: text for name, text in files.items() if text != PLAIN_PACKAGE}
+    out = Path(parameters.out)
+    try:
+        files = generate_into(inputs, parameters, out).files
+        changed = set(changed_files(files, out))
+        return {name: text for name, text in files.items() if name in changed or generated_text(out / name) == text}
+    except OSError as error:
+        raise CompileError(f"cannot read out={out}: {error.strerror}") from error

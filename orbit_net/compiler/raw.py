@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["SOURCE_CODE_INFO", "packed_varints", "submessages", "without_field"]
+__all__ = ["SOURCE_CODE_INFO", "field_spans", "packed_varints", "submessages", "without_field"]
 
 SOURCE_CODE_INFO = 9
 """The field of google.protobuf.FileDescriptorProto: comments, and where everything stands in the text."""
@@ -26,17 +26,17 @@ def packed_varints(data: bytes, number: int) -> tuple[int, ...]:
 
 def submessages(data: bytes, number: int) -> Iterator[bytes]:
     """Yield the serialized messages in field ``number`` of a serialized message, which must be valid."""
-    for found, _, start, end in _fields(data):
+    for found, _, start, end in field_spans(data):
         if found == number:
             yield data[start:end]
 
 
 def without_field(data: bytes, number: int) -> bytes:
     """Return a serialized message, which must be valid, without one of its fields."""
-    return b"".join(data[begin:end] for found, begin, _, end in _fields(data) if found != number)
+    return b"".join(data[begin:end] for found, begin, _, end in field_spans(data) if found != number)
 
 
-def _fields(data: bytes) -> Iterator[tuple[int, int, int, int]]:
+def field_spans(data: bytes) -> Iterator[tuple[int, int, int, int]]:
     """Yield for each field its number, where it begins, where its value begins, and where it ends."""
     position = 0
     while position < len(data):

@@ -12,7 +12,7 @@ from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net.client import Channel, Stub
 from orbit_net.server import Service
 
-__all__ = ["FIELDS", "METHODS", "free_name"]
+__all__ = ["ENUM_ATTRIBUTES", "FIELDS", "METHODS", "free_name"]
 
 
 @dataclass(eq=False, repr=False)
@@ -36,6 +36,9 @@ METHODS: Final = (
 
 FIELDS: Final = _attributes(_Message()) | {"betterproto2"}
 """What a message has whatever its fields are called, and the module that the text of its class refers to."""
+
+ENUM_ATTRIBUTES: Final = frozenset({*dir(int), *vars(betterproto2.Enum), "is_integer", "name", "value"})
+"""The inherited attributes of an enum on any supported Python. Its members may have these names."""
 
 
 def free_name(name: str, taken: frozenset[str]) -> str:

@@ -59,19 +59,13 @@ def _full_duplex(method: Method, request: str, reply: str, names: Names, manner:
     requests = _requests(request, names, manner)
     stream = f"{names.use(manner.module, 'ClientStream')}[{request}, {reply}]"
     replies = f"{names.use(manner.module, 'ResponseStream')}[{reply}]"
-    overload = f"    @{names.use('typing', 'overload')}"
-    return "\n".join(
-        [
-            overload,
-            _signature(method, "requests: None = None", stream, names, " ..."),
-            "",
-            overload,
-            _signature(method, f"requests: {requests}", replies, names, " ..."),
-            "",
-            _signature(method, f"requests: {requests} | None = None", f"{stream} | {replies}", names),
-            *_body(method, [request, reply, "requests"]),
-        ]
-    )
+    lines = []
+    if method.name != "_":  # mypy takes each decorated function of that name for a separate one
+        for given, result in (("None = None", stream), (requests, replies)):
+            signature = _signature(method, f"requests: {given}", result, names, " ...")
+            lines += [f"    @{names.use('typing', 'overload')}", signature, ""]
+    lines.append(_signature(method, f"requests: {requests} | None = None", f"{stream} | {replies}", names))
+    return "\n".join([*lines, *_body(method, [request, reply, "requests"])])
 
 
 def _signature(method: Method, given: str, result: str, names: Names, body: str = "") -> str:

@@ -5,19 +5,20 @@ There is one module per proto package. Nested types are flattened into it, and n
 
 from __future__ import annotations
 
-import keyword
+from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
 from .casing import pascal_case
-from .errors import CompileError
-from .frontend.locations import mistake
+from .fallback import assign_names
+from .frontend.tree import Message
+from .members import field_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
-    from .frontend.tree import Enum, File, Message, Node
+    from .frontend.tree import Enum, File, Node
 
-__all__ = ["POOL_MODULE", "ClassName", "Symbols", "declarations"]
+__all__ = ["POOL_MODULE", "ClassName", "Symbols", "children", "declarations", "local_name"]
 
 POOL_MODULE = "message_pool"
 """The module beside the top packages in which messages are registered."""
@@ -26,7 +27,7 @@ _USED_BY_MESSAGES = "DeprecationWarning"
 
 
 class ClassName(NamedTuple):
-    """A generated class; ``package`` is that of the proto file, empty for none."""
+    """A generated class; ``package`` is its Python package within the output, empty for the top."""
 
     package: str
     name: str
@@ -42,42 +43,63 @@ def declarations(scope: File | Message) -> Iterator[Message | Enum]:
 
 
 class Symbols(dict["Node", ClassName]):
-    """The classes of a set of files, by declaration.
+    """The classes of a set of files by declaration, and the Python names of their packages and stub modules.
 
-    Raises CompileError if Python cannot have a package or a class by its name, or if two of them get one name.
+    Args:
+        files: The files, with their imports.
+        present: The paths of the modules that other runs have generated into the same folder.
     """
 
-    def __init__(self, files: Iterable[File]) -> None:
-        owners: dict[ClassName, Node] = {}
+    def __init__(self, files: Sequence[File], present: Iterable[str] = ()) -> None:
+        self.packages = _package_names(file.full_name for file in files)
+        """The Python package of each proto package."""
+        self.present = children(path.rpartition("/")[0].replace("/", ".") for path in present)
+        """The packages of other runs, by their parent."""
+        self._subpackages = children(self.packages.values())
+        scopes: dict[str, dict[str, Node]] = defaultdict(dict)
         for file in files:
-            _check_package(file)
-            for node in declarations(file):
-                found = self[node] = ClassName(file.full_name, _class_name(file, node))
-                other = owners.setdefault(found, node)
-                if other is not node:
-                    where = "" if other.file is file else f" of {other.file.name}"
-                    both = f"{other.full_name}{where} and {node.full_name}"
-                    raise CompileError(mistake(node, f"{both} both become the Python class {found.name}; rename one"))
+            scopes[self.packages[file.full_name]] |= {local_name(node): node for node in declarations(file)}
+        for package, nodes in scopes.items():
+            self._add_classes(package, nodes)
+
+    def module(self, package: str, usual: str) -> str:
+        """Return the name of a module in a Python package. A subpackage of the same name would shadow it."""
+        below = self._below(package)
+        return assign_names({usual: usual}, below.__contains__)[usual] if usual in below else usual
+
+    def _below(self, package: str) -> set[str]:
+        return self._subpackages[package] | self.present[package]
+
+    def _add_classes(self, package: str, nodes: dict[str, Node]) -> None:
+        usual = {name: pascal_case(name) for name in nodes}
+        reserved = {_USED_BY_MESSAGES, *self._below(package)}
+        names = assign_names(usual, reserved.__contains__)
+        if names != usual:
+            # Only a fallback can be spelled like a field, which would hide the class from type checkers.
+            reserved.update(name for node in nodes.values() if isinstance(node, Message) for name in field_names(node))
+            names = assign_names(usual, reserved.__contains__)
+        self.update({node: ClassName(package, names[name]) for name, node in nodes.items()})
 
 
-def _class_name(file: File, node: Node) -> str:
-    name = pascal_case(node.full_name.removeprefix(file.full_name))
-    if keyword.iskeyword(name) or not name.isidentifier() or name == _USED_BY_MESSAGES:
-        raise CompileError(mistake(node, f"{node.full_name} cannot become a Python class called {name!r}; rename it"))
-    return name
+def local_name(node: Node) -> str:
+    """Return the dotted name of a declaration within its package."""
+    return node.full_name.removeprefix(f"{node.file.full_name}.")
 
 
-def _check_package(file: File) -> None:
-    package = file.full_name
-    parts = package.split(".")
-    for part in parts:
-        if keyword.iskeyword(part):
-            text = f"Python cannot import a package called {package}: {part} is a keyword; rename it"
-            raise CompileError(mistake(file, text))
-        # ``__init__``, ``__main__`` and ``__pycache__`` are among them.
-        if part.startswith("__"):
-            text = f"Python keeps names like {part} for itself; rename the package {package}"
-            raise CompileError(mistake(file, text))
-    if parts[0] == POOL_MODULE:
-        text = f"the package {package} would hide the module {POOL_MODULE} of the messages; rename it"
-        raise CompileError(mistake(file, text))
+def children(modules: Iterable[str]) -> dict[str, set[str]]:
+    """Return the names directly below each package around the dotted ``modules``; an empty set for any other."""
+    found: dict[str, set[str]] = defaultdict(set)
+    for module in modules:
+        while module:
+            module, _, name = module.rpartition(".")
+            found[module].add(name)
+    return found
+
+
+def _package_names(packages: Iterable[str]) -> dict[str, str]:
+    found = {"": ""}
+    for parent, parts in sorted(children(packages).items()):
+        reserved = () if parent else (POOL_MODULE,)
+        for part, name in assign_names({part: part for part in parts}, reserved.__contains__).items():
+            found[f"{parent}.{part}".lstrip(".")] = f"{found[parent]}.{name}".lstrip(".")
+    return found

@@ -68,7 +68,7 @@ def gen(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Callable[[dict[st
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8", newline="")
         status = main(["gen", f"--proto-path={tmp_path / 'in'}", f"--out={tmp_path / 'out'}", *protos])
-        complaint = capsys.readouterr().err
+        complaint = re.sub(r"(?m)^note: .*\n", "", capsys.readouterr().err)
         assert status == bool(complaint)
         if complaint:
             assert complaint.startswith(("orbit-net gen: ", f"{tmp_path / 'in'}{os.sep}"))
@@ -90,3 +90,34 @@ def imported(tmp_path: Path) -> Iterator[Callable[[str], ModuleType]]:
     for name in set(sys.modules) - before:
         if name.split(".")[0] == "out":
             del sys.modules[name]
+
+
+class Project:
+    """The current folder, in which ``orbit-net gen`` writes to ``out``."""
+
+    def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
+        self._capsys = capsys
+        self.errors = ""
+
+    def add(self, files: dict[str, str]) -> None:
+        """Write files. A proto gets the syntax line of proto3."""
+        for name, text in files.items():
+            Path(name).parent.mkdir(parents=True, exist_ok=True)
+            Path(name).write_text(f'syntax = "proto3"; {text}' if name.endswith(".proto") else text, encoding="utf-8")
+
+    def gen(self, *arguments: str) -> int:
+        """Return the exit status, and keep standard error in ``errors``."""
+        status = main(["gen", "--out=out", *arguments])
+        self.errors = self._capsys.readouterr().err
+        return status
+
+    def output(self, folder: str = "out") -> dict[str, str]:
+        """Return the modules of a folder by path."""
+        return {path.relative_to(folder).as_posix(): path.read_text("utf-8") for path in Path(folder).rglob("*.py")}
+
+
+@pytest.fixture
+def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Project:
+    """An empty project."""
+    monkeypatch.chdir(tmp_path)
+    return Project(capsys)

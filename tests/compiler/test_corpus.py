@@ -1,4 +1,4 @@
-"""Random protos: compared with google.protobuf, or rejected with a source location."""
+"""Random protos, compared with google.protobuf."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net.compiler import CompileError, compile_protos
 from orbit_net.compiler.casing import pascal_case
 from orbit_net.server import Service
 from support.google_classes import Generated, compare, fill
@@ -18,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("seed", range(10))
 def test_random_protos_generate_code_that_matches_google_protobuf(seed: int, tmp_path: Path) -> None:
-    protos = corpus(seed, hazards=False)
+    protos = corpus(seed)
     generated = Generated(protos.files, tmp_path, f"corpus_{seed}")
     try:
         _check_messages(protos, generated, random.Random(seed))
@@ -43,17 +42,3 @@ def _check_services(protos: Corpus, generated: Generated) -> None:
         bases = [getattr(module, name) for name in module.__all__ if name.endswith("Base")]
         assert sum(len(base().__mapping__()) for base in bases) == count
         assert all(issubclass(base, Service) for base in bases)
-
-
-@pytest.mark.parametrize("seed", range(100, 112))
-def test_random_invalid_protos_are_rejected_with_file_line_and_column(seed: int, tmp_path: Path) -> None:
-    protos = corpus(seed, hazards=True)
-    for name, text in protos.files.items():
-        (tmp_path / name).write_text(text, encoding="utf-8")
-    assert protos.hazards
-    with pytest.raises(CompileError) as caught:
-        compile_protos([str(tmp_path / name) for name in protos.files], [tmp_path])
-    mistakes = caught.value.mistakes
-    assert {mistake.file for mistake in mistakes} == {str(tmp_path / "f2.proto")}
-    assert all(mistake.line and mistake.column for mistake in mistakes)
-    assert str(caught.value).count("\n") == len(mistakes) - 1

@@ -13,7 +13,7 @@ from google.protobuf.descriptor_pb2 import FieldOptions, FileDescriptorProto, Fi
 
 from orbit_net.compiler import compile_protos
 from orbit_net.compiler.dependencies import closure
-from orbit_net.compiler.frontend.descriptors import read_descriptors
+from orbit_net.compiler.frontend.descriptors import read_descriptor
 
 
 def _by_protoc(files: list[str], directory: Path, out: Path) -> list[FileDescriptorProto]:
@@ -85,7 +85,7 @@ def test_importing_and_serving_stubs_does_not_load_descriptors() -> None:
 
 def _names(*names, files):
     descriptors = [FileDescriptorProto(name=n, dependency=d).SerializeToString() for n, d in files.items()]
-    return [file.name for file in closure(names, read_descriptors(descriptors))]
+    return [file.name for file in closure(names, list(map(read_descriptor, descriptors)))]
 
 
 FILES = {"base.proto": [], "left.proto": ["base.proto"], "right.proto": ["base.proto"], "top.proto": ["left.proto"]}

@@ -32,26 +32,8 @@ def complain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
     return run
 
 
-@pytest.mark.parametrize(
-    ("text", "complaint"),
-    [
-        ("package a.class;", "2:1: .*package.* a.class"),
-        ("package a;\nmessage M {}\nmessage  None {}", "4:10: a.None .*'None'"),
-        ("message M {\n  message Be {}\n}\nmessage MBe {}", "5:9: M.Be and MBe .*class MBe"),
-        ("message M {\n  int32 Load = 1;\n  int32 load_ = 2;\n}", "4:9: M: the fields Load and load_ both"),
-        ("enum E {\n  X = 0;\n  mro = 1;\n}", "4:3: E.mro: .*enum"),
-        ("message M {}\nservice _1 { }", "3:9: .*service _1 "),
-        ("message M {}\nservice S {\n  rpc Do(M) returns (M);\n  rpc do(M) returns (M);\n}", "5:7: .*Do and do "),
-        ("message M {}\nservice Svc {}\nservice svc {}", "4:9: .*Svc and svc "),
-    ],
-)
-def test_invalid_python_name_is_reported_at_its_declaration(complain: Complain, text: str, complaint: str) -> None:
-    [line] = complain(a=text)
-    assert re.match(f"a.proto:{complaint}", line)
-
-
-def test_class_named_like_a_submodule_is_reported_at_its_declaration(complain: Complain) -> None:
-    [line] = complain(a='package a;\nimport "b.proto";\nmessage  sub {}', b="package a.Sub;")
+def test_class_named_like_the_stub_module_is_reported_at_its_declaration(complain: Complain) -> None:
+    [line] = complain("--module=Sub", a="package a;\nservice S {}\nmessage  sub {}")
     assert re.match(r"a.proto:4:10: .*module a.Sub .*class Sub", line)
 
 

@@ -39,7 +39,7 @@ def test_gen_check_lists_outdated_files_and_writes_nothing(
     assert _gen(protos, tmp_path) == 0
     assert _gen(protos, tmp_path, "--check") == 0
     capsys.readouterr()
-    stale, missing = (tmp_path / "acme" / name / "__init__.py" for name in ("common", "shop"))
+    stale, missing = (tmp_path / "acme" / name / "__init__.py" for name in ("common", "shop/v1"))
     text = stale.read_text("utf-8") + "# edited\n"
     stale.write_text(text, encoding="utf-8")
     missing.unlink()

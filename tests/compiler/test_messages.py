@@ -39,11 +39,13 @@ def test_comments_and_deprecation_reach_the_classes():
 
 
 def test_plugin_generates_the_same_from_descriptors(tmp_path):
-    for name, text in {**corpus(0, hazards=False).files, LEGACY.name: LEGACY.read_text("utf-8")}.items():
+    for name, text in {**corpus(0).files, LEGACY.name: LEGACY.read_text("utf-8")}.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
     inputs = find_inputs([str(tmp_path)], [])
     files = map(FileDescriptorProto.FromString, read_protos(inputs))
-    response = generate(CodeGeneratorRequest(file_to_generate=inputs.names, proto_file=files, parameter="messages"))
+    response = generate(
+        CodeGeneratorRequest(file_to_generate=inputs.names, proto_file=files, parameter=f"messages,out={tmp_path}")
+    )
     assert {file.name: file.content for file in response.file} == compile_protos([str(tmp_path)])
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -25,9 +26,9 @@ from hypothesis import strategies as st
 from orbit_net.cli import main
 from orbit_net.client import Channel, Stub
 from orbit_net.codec import Codec
-from orbit_net.compiler import CompileError, generate
+from orbit_net.compiler import generate
 from orbit_net.compiler.casing import snake_case
-from orbit_net.compiler.frontend.descriptors import read_descriptors
+from orbit_net.compiler.frontend.descriptors import read_descriptor
 from orbit_net.compiler.members import field_names
 from orbit_net.compiler.reserved_names import FIELDS, METHODS
 from orbit_net.message import Message
@@ -106,14 +107,6 @@ def test_rpc_with_two_leading_underscores_keeps_only_one() -> None:
         own = {"__mapping__", "__descriptors__", "__comments__", *vars(Empty)}
         assert set(vars(cls)) <= renamed | own
         assert cls.__init__ is original.__init__
-
-
-@pytest.mark.parametrize(
-    ("names", "twins"),
-    [(["Having", "having_"], "Having and having_"), (["Import", "import"], "Import and import")],
-)
-def test_rpcs_that_collide_after_escaping_are_rejected(names: list[str], twins: str) -> None:
-    assert re.search(f"a.proto: .*{twins} .*a.Svc", _rpcs(names)[1])
 
 
 def test_field_named_like_a_message_attribute_gets_an_underscore(gen: Gen, imported: Import) -> None:
@@ -204,45 +197,50 @@ def test_comments_with_quotes_and_control_characters_generate_valid_code(gen: Ge
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "renamed"),
     [
-        ("message Foo { message Bar {} } message FooBar {}", "a.Foo.Bar and a.FooBar .*class FooBar"),
-        ("enum Foo_Bar { A = 0; } message FooBar {}", "a.Foo_Bar and a.FooBar .*class FooBar"),
-        ("message M { enum A { X = 0; } } message M_A {}", "a.M.A and a.M_A .*class MA"),
-        ("message None {}", "a.None .*class.*'None'"),
-        ("enum true { X = 0; }", "a.true .*class.*'True'"),
-        ("message _1 {}", "a._1 .*class.*'1'"),
-        ("message DeprecationWarning {}", "a.DeprecationWarning .*class.*'DeprecationWarning'"),
-        ("message M { int32 FooBar = 1; int32 foo_bar = 2; }", "a.M: .*FooBar and foo_bar .* foo_bar"),
-        ("message M { int32 Load = 1; int32 load_ = 2; }", "a.M: .*Load and load_ .* load_"),
-        ("enum E { option allow_alias = true; E_1 = 0; E__1 = 0; }", "a.E: .*E_1 and E__1 .* _1"),
-        ("enum E { mro = 0; }", "a.E.mro: .*enum"),
-        ("message M { enum E { X = 0; _missing_ = 1; } }", "a.M.E._missing_: .*enum"),
-        ("enum E { X = 0; __y = 1; }", "a.E.__y: .*enum"),
-        ("service _1 {}", ".*service a._1 "),
+        ("message Order { enum Status { OPEN = 0; } } message OrderStatus {}", {"a.Order.Status": "OrderStatus_"}),
+        ("message M { message A {} } message M_A {} message MA_ {} message m_a {}", {"a.m_a": "MA_", "a.M.A": "MA__"}),
+        ("message None {} enum true { X = 0; } message _1 {}", {"a.None": "None_", "a.true": "True_", "a._1": "_1"}),
+        ("message DeprecationWarning {}", {"a.DeprecationWarning": "DeprecationWarning_"}),
+        ("message M { int32 FooBar = 1; int32 foo_bar = 2; }", {"a.M.FooBar": "foo_bar_"}),
+        ("message M { int32 Load = 1; int32 load_ = 2; }", {"a.M.Load": "load__"}),
+        ("enum E { mro = 0; _x_ = 1; __y = 2; }", {"a.E.mro": "mro_", "a.E._x_": "_x__", "a.E.__y": "_y"}),
+        ("service _1 {} service svc {} service Svc {} service None {}", {"a._1": "_1Stub", "a.svc": "Svc_Stub"}),
+        ("message M {} service S { rpc Do(M) returns (M); rpc do(M) returns (M); }", {"a.S.Do": "do_"}),
     ],
 )
-def test_name_that_collides_or_is_invalid_in_python_is_rejected(gen: Gen, text: str, complaint: str) -> None:
-    assert re.match(f"a.proto: {complaint}", gen(_proto(text)))
+def test_colliding_or_invalid_name_gets_a_fallback_that_is_printed(
+    here: Any, imported: Import, text: str, renamed: dict[str, str]
+) -> None:
+    here.add({"a.proto": f"package a; {text}"})
+    assert here.gen("a.proto") == 0
+    assert dict(re.findall(r"(\S+) is (\S+) in Python", here.errors)) == renamed
+    module = imported("a.services" if "service" in text else "a")
+    members = (
+        member for name in module.__all__ for member in re.findall(r"\w+", inspect.getsource(getattr(module, name)))
+    )
+    assert set(renamed.values()) <= set(members)
 
 
 @pytest.mark.parametrize(
-    ("packages", "complaint"),
+    ("packages", "module", "name"),
     [
-        (["b.lambda.v1"], "b.lambda.v1.proto: .* lambda .*keyword"),
-        (["None"], "None.proto: .* None .*keyword"),
-        (["b.__x"], "b.__x.proto: .*package b.__x"),
-        (["message_pool.v1"], "message_pool.v1.proto: .*module message_pool"),
-        (["a", "a.M"], "a.proto: .*module a.M .*class M"),
-        (["a", "a.services.v1"], ".*package a.services.*module=NAME"),
+        (["b.lambda.v1"], "b.lambda_.v1.services", "SvcStub"),
+        (["None"], "None_", "M"),
+        (["b.__init__"], "b._init__", "M"),
+        (["message_pool.v1"], "message_pool_.v1", "M"),
+        (["a", "a.M"], "a", "M_"),
+        (["a", "a.services.v1"], "a.services_", "SvcStub"),
+        (["a", "a.services_descriptors"], "a.services_descriptors_", "FILES"),
     ],
 )
-def test_package_that_is_unimportable_or_shadows_a_name_is_rejected(
-    gen: Gen, packages: list[str], complaint: str
+def test_package_that_is_unimportable_or_shadows_a_name_causes_a_fallback(
+    gen: Gen, imported: Import, packages: list[str], module: str, name: str
 ) -> None:
-    text = "message m { int32 x = 1; }\nservice Svc {}"
-    protos = {name: body for package in packages for name, body in _proto(text, package).items()}
-    assert re.match(complaint, gen(protos))
+    text = "message m { int32 x = 1; }\nservice Svc { rpc Do(m) returns (m); }"
+    assert not gen({name: body for package in packages for name, body in _proto(text, package).items()})
+    assert name in imported(module).__all__
 
 
 def test_similarly_named_packages_get_distinct_import_aliases(gen: Gen, imported: Import) -> None:
@@ -301,21 +299,13 @@ names = st.lists(
 @pytest.mark.slow
 @settings(max_examples=200)
 @given(names)
-def test_any_field_names_become_distinct_identifiers_or_are_rejected(found: list[str]) -> None:
+def test_any_field_names_become_distinct_identifiers(found: list[str]) -> None:
     fields = [
         FieldDescriptorProto(name=name, number=number, type=FieldDescriptorProto.TYPE_INT32)
         for number, name in enumerate(found, 1)
     ]
     file = FileDescriptorProto(name="a.proto", package="a", message_type=[DescriptorProto(name="M", field=fields)])
-    try:
-        given_names = field_names(read_descriptors([file.SerializeToString()])[0].messages[0])
-    except CompileError as error:
-        complaint = str(error)
-    else:
-        complaint = ""
-    if complaint:
-        assert complaint.startswith("a.proto: a.M")
-        return
+    given_names = field_names(read_descriptor(file.SerializeToString()).messages[0])
     assert len(set(given_names)) == len(found)
     assert all(name.isidentifier() and not name.startswith("__") for name in given_names)
     assert not set(given_names) & FIELDS

@@ -80,10 +80,10 @@ def test_output_of_a_deleted_proto_is_reported_stale_and_pruned_on_request(run: 
     assert run("--check", "--prune", packages="a") == (0, [], [])
 
 
-def test_parent_package_loses_its_messages_when_its_proto_is_deleted(run: Run) -> None:
+def test_parent_package_loses_its_messages_when_pruned(run: Run) -> None:
     run(packages="b b.c")
     assert "class M(" in Path("out/b/__init__.py").read_text("utf-8")
-    assert "out/b/__init__.py" in run(packages="b.c")[1]
+    assert "out/b/__init__.py" in run("--prune", packages="b.c")[1]
     assert "class M(" not in Path("out/b/__init__.py").read_text("utf-8")
 
 
@@ -96,11 +96,11 @@ def test_prune_keeps_the_nested_output_folder_of_another_run(run: Run) -> None:
     assert inner <= _files()
 
 
-def test_gen_warns_when_a_package_loses_messages_of_omitted_files(run: Run) -> None:
+def test_prune_warns_when_a_package_loses_messages_of_omitted_files(run: Run) -> None:
     Path("protos/a1.proto").write_text('syntax = "proto3"; package a; message One {}', encoding="utf-8")
     Path("protos/a2.proto").write_text('syntax = "proto3"; package a; message Two {}', encoding="utf-8")
     assert main(["gen", "--out=out", "protos"]) == 0
-    status, _, complaints = run(packages="a")
+    status, _, complaints = run("--prune", packages="a")
     assert status == 0
     [complaint] = complaints
     assert re.match(r"out/a/__init__.py: .*a1.proto, a2.proto", complaint)

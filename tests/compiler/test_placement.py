@@ -96,10 +96,9 @@ def test_on_path_rejects_a_proto_without_a_package(project: Path) -> None:
         compile_protos(["protos"], on_path=True)
 
 
-def test_reserved_package_name_is_rejected_if_its_replacement_is_taken(project: Path) -> None:
+def test_reserved_package_name_gets_two_underscores_if_its_replacement_is_taken(project: Path) -> None:
     Path("protos/a.proto").write_text('syntax = "proto3"; package google_; message M {}', encoding="utf-8")
-    with pytest.raises(CompileError, match=r"google .*reserved.* google_ "):
-        compile_protos(["protos"], on_path=True)
+    assert {"google_/__init__.py", "google__/rpc/__init__.py"} <= set(compile_protos(["protos"], on_path=True))
 
 
 def test_imports_used_only_for_options_generate_no_messages(project: Path) -> None:

@@ -51,7 +51,7 @@ def test_plugin_under_protoc_writes_the_same_stubs_as_gen(
 def test_plugin_with_the_messages_option_writes_the_same_files_as_gen(
     protos: Path, tmp_path: Path, generated: dict[str, str]
 ) -> None:
-    done = _protoc(protos, tmp_path, "--orbit_net_opt=messages")
+    done = _protoc(protos, tmp_path, f"--orbit_net_opt=messages,out={tmp_path}")
     assert (done.returncode, done.stderr) == (0, "")
     written = {
         path.relative_to(tmp_path).as_posix(): path.read_text("utf-8") for path in tmp_path.rglob("*") if path.is_file()
@@ -122,35 +122,14 @@ def test_invalid_plugin_parameter_is_rejected_with_its_value(parameter: str, err
     assert not response.file
 
 
-def test_two_services_with_the_same_python_name_are_rejected() -> None:
-    file = _file("M", Do=".a.M")
-    file.service.append(ServiceDescriptorProto(name="svc"))
-    assert re.search(r"a.proto: .*services Svc and svc ", _generate(file).error)
-
-
-def test_two_messages_with_the_same_python_name_are_rejected() -> None:
-    file = _file("Foo", "FooBar", Do=".a.FooBar")
-    file.message_type[0].nested_type.append(DescriptorProto(name="Bar"))
-    assert "a.proto: a.Foo.Bar and a.FooBar " in _generate(file).error
-    other = _file("FooB")
-    other.name = "b.proto"
-    other.message_type[0].nested_type.append(DescriptorProto(name="Ar"))
-    response = _generate(_file("FooBAr", Do=".a.FooBAr"), other)
-    assert "b.proto: a.FooBAr of a.proto and a.FooB.Ar " in response.error
-
-
-def test_descriptor_module_shadowed_by_a_proto_package_is_rejected() -> None:
-    response = _generate(_file("M", Do=".a.M"), _file("N", package="a.services_descriptors"))
-    assert "would be shadowed by the package a.services_descriptors;" in response.error
-
-
-def test_package_with_a_python_keyword_in_its_name_is_rejected() -> None:
-    for files in ([_file("M", Do=".b.class.N"), _file("N", package="b.class")], [_file("N", package="b.class")]):
-        assert re.search(r"b.class.proto: .* class .*keyword", _generate(*files).error)
+@pytest.mark.parametrize("file", [_file("Foo", "foo"), _file("N", package="b.class")], ids=["class", "package"])
+def test_fallback_names_of_types_need_the_messages_option(file: FileDescriptorProto) -> None:
+    assert "option messages" in _generate(file).error
+    assert not _generate(file, parameter="messages").error
 
 
 def test_plugin_rejects_an_rpc_with_an_undefined_message_type() -> None:
-    assert " b.N" in _generate(_file("M", Do=".b.N")).error
+    assert "b.N" in _generate(_file("M", Do=".b.N")).error
 
 
 def test_plugin_raises_type_error_for_a_request_of_the_wrong_class() -> None:

@@ -64,30 +64,22 @@ def _plain(name: str) -> str:
 
 @dataclass
 class Corpus:
-    """The files, from path to text, what in them is to be refused, and what is declared."""
+    """The files, from path to text, and what is declared."""
 
     files: dict[str, str] = field(default_factory=dict)
-    hazards: list[str] = field(default_factory=list)
     messages: list[tuple[str, str]] = field(default_factory=list)  # package, path in it
     scopes: dict[str, set[str]] = field(default_factory=dict)  # of the packages: what is declared in them
     packages_with_services: dict[str, int] = field(default_factory=dict)  # with the number of their rpcs
 
 
-def corpus(seed: int, *, hazards: bool) -> Corpus:
-    """Return files that import each other; with ``hazards`` there is at least one thing in them to be refused."""
+def corpus(seed: int) -> Corpus:
+    """Return files that import each other."""
     chance = random.Random(seed)
     made = Corpus()
     classes: set[tuple[str, str]] = set()
-    hazard = chance.choice(["keyword", "twins", "value"]) if hazards else ""
     for number in range(3):
         package = chance.choice(_PACKAGES)
-        if hazard == "keyword" and number == 2:
-            package, hazard = f"deep.{chance.choice(keyword.kwlist)}.v1", ""
-            made.hazards.append("keyword")
-        file = _File(chance, made, classes, f"f{number}.proto", package)
-        if number == 2:
-            file.hazard = hazard
-        file.write()
+        _File(chance, made, classes, f"f{number}.proto", package).write()
     return made
 
 
@@ -97,7 +89,6 @@ class _File:
     ) -> None:
         self.chance, self.made, self.classes, self.name, self.package = chance, made, classes, name, package
         self.syntax = chance.choice(list(_HEADS))
-        self.hazard = ""
         self.enums: list[str] = []
         self.own: list[str] = []
 
@@ -137,9 +128,6 @@ class _File:
             values = [f"{name.upper()}_{value}" for value in values]
             values = [value for value in values if _plain(value) not in scope]
         scope.update(map(_plain, values))
-        if self.hazard == "value" and not prefix:
-            values.append("mro")
-            self.made.hazards.append("value")
         self.enums.append(_full(self.package, prefix + name))
         numbers = [0, 1, -1, 2**31 - 1, 5]
         entries = " ".join(f"{value} = {number};" for value, number in zip(values, numbers, strict=False))
@@ -159,17 +147,7 @@ class _File:
         body += [self._field(inner, numbers.pop()) for _ in range(self.chance.randint(2, 9))]
         members = " ".join(f"{self._type()} {self._word(inner)} = {numbers.pop()};" for _ in range(3))
         body.append(f"oneof {self._word(inner)} {{ {members} }}")
-        if not prefix:
-            body.append(self._danger(name))
         return f"message {name} {{\n{chr(10).join(filter(None, body))}\n}}"
-
-    def _danger(self, message: str) -> str:
-        """Write what is to be refused, once."""
-        kind, self.hazard = self.hazard, "value" if self.hazard == "value" else ""
-        if kind != "twins":
-            return ""
-        self.made.hazards.append(f"{kind} in {message}")
-        return "message twin { } message Twin { }"
 
     def _type(self) -> str:
         kinds = [*_SCALARS, *self.enums, *self.own, *self.others, *(f".google.protobuf.{name}" for name in _KNOWN)]

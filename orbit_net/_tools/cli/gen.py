@@ -9,12 +9,18 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import anyio
+
 from orbit_net._base.extras import install_command
 from orbit_net._base.log.escape import printable
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.option import add_options, options_in
 
 if TYPE_CHECKING:
     from argparse import _SubParsersAction
     from collections.abc import Iterable, Mapping
+
+    from orbit_net.compiler.inputs import Inputs
 
 
 _DESCRIPTION = """\
@@ -29,8 +35,10 @@ examples:
   orbit-net gen --out generated --check protos    in CI: fails if the output is out of date
   orbit-net gen --style grpcio --out . protos     import greeter_pb2, greeter_pb2_grpc
   orbit-net gen --out generated --openapi api.json protos
+  orbit-net gen --out generated buf.yaml
+  orbit-net gen --out generated --reflect localhost:50051 --plaintext
 
-The output of one run is complete in itself: give all protos at once.
+Several runs can share one --out.
 """
 
 
@@ -71,13 +79,28 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
         "--openapi", type=Path, metavar="FILE", help="also write the OpenAPI document of the unary methods, as JSON"
     )
     parser.add_argument(
-        "--prune", action="store_true", help="remove what was generated into --out from protos that are gone"
+        "--prune", action="store_true", help="remove all generated code in --out that is not from this run's protos"
     )
     parser.add_argument(
         "--check", action="store_true", help="write nothing; name each file that would change, and exit with 1"
     )
-    parser.add_argument("protos", nargs="+", metavar="PROTO", help="a .proto file, a folder of them, or a pattern")
-    parser.set_defaults(run=run)
+    parser.add_argument(
+        "protos",
+        nargs="*",
+        metavar="PROTO",
+        help="a .proto file, a folder of them, a pattern, buf.yaml, buf.work.yaml, a descriptor set or a buf image "
+        "(default: the buf project in the current folder)",
+    )
+    parser.add_argument(
+        "--reflect",
+        action="append",
+        default=[],
+        metavar="TARGET",
+        help="generate the services of a running server, by server reflection; may be repeated. The options below "
+        "apply to its connection",
+    )
+    add_options(parser, ConnectionOptions)
+    parser.set_defaults(run=run, usage_error=parser.error)
 
 
 def _folder(given: str) -> Path:
@@ -90,8 +113,7 @@ def run(options: argparse.Namespace) -> int:
     """Run the subcommand and return its exit status."""
     try:
         # The compiler is an extra, and no other subcommand needs it.
-        from orbit_net.compiler import CompileError, compile_protos  # noqa: PLC0415
-        from orbit_net.compiler.grpcio_style import build as grpcio_style  # noqa: PLC0415
+        from orbit_net.compiler import CompileError  # noqa: PLC0415
     except ModuleNotFoundError as error:
         return _report([f"orbit-net gen: {error.name} is missing: {install_command('compiler')}"])
     name = Path(os.path.abspath(options.out)).name
@@ -101,12 +123,12 @@ def run(options: argparse.Namespace) -> int:
         text = f"Python cannot import a package called {name!r}; choose another --out, or add --on-path"
         return _report([f"orbit-net gen: {text}"])
     try:
-        if options.style == "grpcio":
-            files = grpcio_style.compile_protos(options.protos, options.proto_path)
-        else:
-            files = compile_protos(options.protos, options.proto_path, module=options.module, on_path=options.on_path)
-        document = _new_document(options)
-        status = _check(files, options) if options.check else _write(files, options)
+        inputs = _inputs(options)
+        files, renames = _generate(inputs, options)
+        document = _new_document(inputs, options)
+        status = _check(files, options) if options.check else _write(files, inputs, options)
+        if not options.check:
+            _report(f"note: {line}" for line in sorted(renames))
         return status if document is None else _write_document(document, options)
     except CompileError as error:
         return _report(str(mistake) if mistake.file else f"orbit-net gen: {mistake}" for mistake in error.mistakes)
@@ -116,13 +138,40 @@ def run(options: argparse.Namespace) -> int:
         return _report([f"orbit-net gen: {text}"])
 
 
-def _new_document(options: argparse.Namespace) -> str | None:
+def _inputs(options: argparse.Namespace) -> Inputs:
+    from orbit_net.compiler.buf import config_in  # noqa: PLC0415
+    from orbit_net.compiler.inputs import find_inputs  # noqa: PLC0415
+
+    if not options.reflect:
+        if not options.protos and config_in(Path()) is None:
+            options.usage_error("specify PROTO or --reflect: the current folder has no buf.yaml or buf.work.yaml")
+        return find_inputs(options.protos or [str(config_in(Path()))], options.proto_path)
+    from orbit_net._tools.cli.gen_reflection import with_reflected  # noqa: PLC0415
+
+    inputs = find_inputs(options.protos, options.proto_path)
+    for target in options.reflect:
+        inputs = anyio.run(with_reflected, inputs, target, options_in(options, ConnectionOptions))
+    return inputs
+
+
+def _generate(inputs: Inputs, options: argparse.Namespace) -> tuple[Mapping[str, str], Iterable[str]]:
+    from orbit_net.compiler.grpcio_style.build import compile_inputs  # noqa: PLC0415
+    from orbit_net.compiler.parameters import Parameters  # noqa: PLC0415
+    from orbit_net.compiler.sharing import generate_into  # noqa: PLC0415
+
+    if options.style == "grpcio":
+        return compile_inputs(inputs), ()
+    parameters = Parameters(options.module, messages=True, on_path=options.on_path)
+    return generate_into(inputs, parameters, None if options.prune else options.out)
+
+
+def _new_document(inputs: Inputs, options: argparse.Namespace) -> str | None:
     """Return the OpenAPI document, if one is wanted and its file does not have it yet."""
     if options.openapi is None:
         return None
     from orbit_net.compiler.openapi import is_current, openapi_text  # noqa: PLC0415
 
-    text = openapi_text(options.protos, options.proto_path)
+    text = openapi_text(inputs)
     return None if is_current(text, options.openapi) else text
 
 
@@ -141,8 +190,11 @@ def _write_document(text: str, options: argparse.Namespace) -> int:
 
 def _check(files: Mapping[str, str], options: argparse.Namespace) -> int:
     from orbit_net.compiler import changed_files  # noqa: PLC0415
+    from orbit_net.compiler.marker import PLAIN_PACKAGE  # noqa: PLC0415
 
     changed = changed_files(files, options.out, prune=options.prune)
+    # A package imports without an empty __init__.py, and the plugin writes none unless it can see the folder.
+    changed = [name for name in changed if files.get(name) != PLAIN_PACKAGE or (options.out / name).exists()]
     return _report(f"{options.out / name}: {_state(options.out / name, name in files)}" for name in changed)
 
 
@@ -152,16 +204,17 @@ def _state(path: Path, is_wanted: bool) -> str:
     return "out of date" if path.exists() else "missing"
 
 
-def _write(files: Mapping[str, str], options: argparse.Namespace) -> int:
-    from orbit_net.compiler import files_losing_messages, stale_files, write  # noqa: PLC0415
+def _write(files: Mapping[str, str], inputs: Inputs, options: argparse.Namespace) -> int:
+    from orbit_net.compiler import files_losing_messages, write  # noqa: PLC0415
+    from orbit_net.compiler.sharing import orphans  # noqa: PLC0415
 
     lost = files_losing_messages(files, options.out)
     for name in write(files, options.out, prune=options.prune):
         print(printable(str(options.out / name)))
     for name, protos in lost.items():
         _report([f"{options.out / name}: now without {', '.join(protos)}, which this run was not given"])
-    for name in stale_files(files, options.out):
-        _report([f"{options.out / name}: stale: no proto of this run generates it; --prune removes it"])
+    for name in orphans(files, inputs, options.out):
+        _report([f"{options.out / name}: stale, unless another run generates it; --prune removes it"])
     return 0
 
 

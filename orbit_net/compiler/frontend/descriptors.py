@@ -11,7 +11,7 @@ from orbit_net.compiler.errors import CompileError, Mistake
 from orbit_net.compiler.raw import SOURCE_CODE_INFO, packed_varints, submessages, without_field
 
 from .comments import decode_comment
-from .symbols import Symbols
+from .descriptor_checks import check_identifiers
 from .tokens import Tokens
 from .tree import (
     Edition,
@@ -34,9 +34,9 @@ from .tree import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
-__all__ = ["read_descriptor", "read_descriptors"]
+__all__ = ["read_descriptor"]
 
 _CHILDREN: Final[dict[type[Node], dict[int, str]]] = {
     File: {4: "messages", 5: "enums", 6: "services", 7: "extensions"},
@@ -47,39 +47,23 @@ _CHILDREN: Final[dict[type[Node], dict[int, str]]] = {
 """The field numbers of descriptor.proto, of which the paths in ``SourceCodeInfo`` consist."""
 
 
-def read_descriptors(descriptors: Iterable[bytes]) -> list[File]:
-    """Return the linked files of checked descriptors. Raises CompileError if they are incomplete."""
-    try:
-        files = list(map(read_descriptor, descriptors))
-    except (DecodeError, ValueError, IndexError) as error:
-        raise CompileError(f"invalid file descriptor: {error}") from error
-    symbols = Symbols()
-    for file in files:
-        symbols.declare(file)
-
-    def find(reference: Reference, *kinds: type[Node]) -> Any:
-        found = symbols.nodes.get(reference.name.removeprefix("."))
-        if not isinstance(found, kinds):
-            raise CompileError(f"no file defines {reference.name.removeprefix('.')}")
-        return found
-
-    for node in (node for file in files for node in file.walk()):
-        if isinstance(node, Method):
-            node.targets = [find(one, Message) for one in node.references]
-        elif isinstance(node, Field):
-            node.extended = node.extendee and find(node.extendee, Message)
-            node.target = node.reference and find(node.reference, Message, Enum)
-    return files
-
-
 def read_descriptor(data: bytes) -> File:
-    """Return the file of a descriptor, not yet linked. Raises CompileError for an unsupported edition."""
+    """Return the file of a descriptor, not yet linked. Raises CompileError if it is invalid or its edition is newer."""
+    try:
+        file = _file(data)
+        check_identifiers(file)
+    except (DecodeError, ValueError, IndexError, TypeError, RecursionError) as error:
+        raise CompileError(f"invalid file descriptor: {error}") from error
+    return file
+
+
+def _file(data: bytes) -> File:
     # protoc passes on comments that are not UTF-8, and the pure-Python protobuf rejects them.
     proto = FileDescriptorProto.FromString(without_field(data, SOURCE_CODE_INFO))
     file = File(name=proto.name, full_name=proto.package, tokens=Tokens(""), serialized=data, options=_options(proto))
     file.edition = _edition(proto)
     file.imports = [
-        Import(name, "public" if index in proto.public_dependency else "", 0)
+        Import(str(name), "public" if index in proto.public_dependency else "", 0)
         for index, name in enumerate(proto.dependency)
     ]
     file.messages = [_message(one, file) for one in proto.message_type]
@@ -113,7 +97,7 @@ def _message(proto: Any, parent: Node) -> Message:
     entries = {f"{_full_name(message)}.{one.name}" for one in message.messages if one.is_map_entry}
     for field, source in zip(message.fields, proto.field, strict=True):
         field.oneof = message.oneofs[source.oneof_index] if source.HasField("oneof_index") else None
-        field.is_map = source.type_name in entries
+        field.is_map = not entries.isdisjoint([source.type_name, f"{_full_name(message)}.{source.type_name}"])
     return message
 
 
@@ -131,9 +115,9 @@ def _field(proto: Any, parent: Node) -> Field:
         options=_options(proto),
         label=Label(proto.label),
         number=proto.number,
-        type=Type(proto.type),
-        reference=Reference(proto.type_name, 0) if proto.type_name else None,
-        extendee=Reference(proto.extendee, 0) if proto.extendee else None,
+        type=Type(proto.type) if proto.HasField("type") else None,
+        reference=Reference(str(proto.type_name), 0) if proto.type_name else None,
+        extendee=Reference(str(proto.extendee), 0) if proto.extendee else None,
         default=_encoded(proto.default_value) if proto.HasField("default_value") else None,
         json_name=proto.json_name if proto.HasField("json_name") else None,
         proto3_optional=proto.proto3_optional,
@@ -154,7 +138,7 @@ def _service(proto: Any, parent: Node) -> Service:
         Method(
             name=one.name,
             parent=service,
-            references=[Reference(one.input_type, 0), Reference(one.output_type, 0)],
+            references=[Reference(str(one.input_type), 0), Reference(str(one.output_type), 0)],
             streams=[one.client_streaming, one.server_streaming],
         )
         for one in proto.method

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import codecs
-import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.compiler.common_protos import find_common, missing_hint
 from orbit_net.compiler.errors import CompileError, Mistake
 
+from .canonical import Canonicalizer
 from .checks import check
+from .descriptor_checks import check_descriptor
+from .descriptors import read_descriptor
 from .edition_checks import check_visibility
+from .file_names import is_canonical
 from .options import interpret_options
 from .parser import parse
 from .symbols import Scope, Symbols
@@ -21,17 +24,18 @@ from .well_known import well_known_file
 from .writer import serialize
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit_net.compiler.inputs import Inputs
 
     from .tree import Import
 
-__all__ = ["read_files", "read_protos"]
+__all__ = ["Loader", "read_files", "read_protos"]
 
 _MAX_SIZE: Final = 32 * 1_048_576
 """Bytes of one file."""
 _MAX_ERRORS: Final = 100
 """Errors that are shown of one file: what has more is probably not a ``.proto`` file."""
-_NOT_CANONICAL: Final = re.compile(r"\\|\0|(^|/)\.{0,2}(/|$)|^[A-Za-z]:")
 
 
 def read_protos(inputs: Inputs) -> list[bytes]:
@@ -44,56 +48,88 @@ def read_protos(inputs: Inputs) -> list[bytes]:
 
 def read_files(inputs: Inputs) -> list[File]:
     """Return the linked and checked files that :func:`read_protos` serializes."""
-    loader = _Loader(inputs)
-    for name in inputs.names:
-        loader.load(name)
-    mistakes = [inputs.shown(mistake) for file in loader.done.values() for mistake in _mistakes(file)]
-    if mistakes:
-        raise CompileError(*mistakes)
-    return list(loader.done.values())
+    return Loader(inputs).read()
 
 
-class _Loader:
+class Loader:
+    """Compiles the files of one run."""
+
     def __init__(self, inputs: Inputs) -> None:
         self._inputs = inputs
         self._symbols = Symbols()
-        self.done: dict[str, File] = {}
+        self._canonicalizer = Canonicalizer()
+        self._done: dict[str, File] = {}
+        self._invalid: set[File] = set()
 
-    def load(self, name: str) -> None:
+    @property
+    def files(self) -> list[File]:
+        """The valid files so far, each after its imports."""
+        return [file for file in self._done.values() if file not in self._invalid]
+
+    def read(self) -> list[File]:
+        """Compile the inputs and return them with their imports. Raises CompileError with all errors."""
+        for name in self._inputs.names:
+            self._load(name)
+        mistakes = [self._inputs.shown(mistake) for file in self._done.values() for mistake in _mistakes(file)]
+        if mistakes:
+            raise CompileError(*mistakes)
+        return self.files
+
+    def add(self, name: str, is_wanted: Callable[[str], bool]) -> bool:
+        """Compile one more file if its package ``is_wanted``. Return whether it was found, wanted and valid."""
+        file = self._done.get(name) or (self._read(name) if is_canonical(name) else None)
+        if file is None or not is_wanted(file.full_name):
+            return False
+        self._load(name)
+        return self._done[name] not in self._invalid
+
+    def _load(self, name: str) -> None:
         """Compile a file after its imports. The stack is explicit, so a chain of imports may have any length."""
-        first = None if name in self.done else self._read(name)
+        first = None if name in self._done else self._read(name)
         stack = {name: (first, iter(first.imports))} if first else {}
         while stack:
             file, imports = next(reversed(stack.values()))
             statement = next(imports, None)
             if statement is None:
                 self._compile(file)
-                self.done[stack.popitem()[0]] = file
+                if file.errors or self._invalid.intersection(file.imported.values()):
+                    self._invalid.add(file)
+                self._done[stack.popitem()[0]] = file
             elif statement.name in stack:
                 cycle = [*stack, statement.name][[*stack].index(statement.name) :]
                 file.error(f"the imports form a cycle: {' -> '.join(cycle)}", statement.at)
-            elif statement.name not in self.done:
+            elif statement.name not in self._done:
                 found = self._import(file, statement)
                 if found is not None:
                     stack[found.name] = found, iter(found.imports)
 
     def _import(self, importer: File, statement: Import) -> File | None:
         name = statement.name
-        if _NOT_CANONICAL.search(name):
+        if not is_canonical(name):
             importer.error(f'the import "{name}" must be a relative path with "/", without "." or ".."', statement.at)
             return None
         found = self._read(name)
         if found is None:
             root = self._inputs.root_for(name, self._inputs.path_of(importer.name) or Path())
-            roots, hint = (
-                ", ".join(map(str, self._inputs.roots)),
-                missing_hint(name) if root is None else f"add -I {root}",
-            )
-            text = f'the import "{name}" is below no proto path ({roots})'
+            roots = ", ".join(map(str, self._inputs.roots))
+            hint = missing_hint(name) or self._inputs.hint if root is None else f"add -I {root}"
+            text = f'the import "{name}" ' + (f"is below no proto path ({roots})" if roots else "is not in the inputs")
             importer.error(f"{text}; {hint}" if hint else text, statement.at)
         return found
 
     def _read(self, name: str) -> File | None:
+        if name in self._inputs.descriptors:
+            # Each compiler has its own version of the well-known files; ours keeps the output the same for all.
+            built_in = well_known_file(name)
+            if built_in and name not in self._inputs.names:
+                return built_in
+            file = read_descriptor(self._inputs.descriptors[name])
+            if file.name != name:
+                raise CompileError(Mistake("invalid file descriptor: it has two names", name))
+            return file
+        return self._read_source(name)
+
+    def _read_source(self, name: str) -> File | None:
         try:
             path = self._inputs.path_of(name)
             if path is None and (built_in := well_known_file(name)):
@@ -110,14 +146,19 @@ class _Loader:
     def _compile(self, file: File) -> None:
         if file.incomplete:
             return
-        file.imported = {one.name: self.done[one.name] for one in file.imports if one.name in self.done}
+        file.imported = {one.name: self._done[one.name] for one in file.imports if one.name in self._done}
         file.incomplete = bool(file.errors) or any(one.incomplete for one in file.imported.values())
         self._symbols.declare(file)
         Scope(self._symbols, file).link()
+        if self._inputs.descriptors:
+            self._canonicalizer.add_extensions(file)
         if file.serialized is None:
             interpret_options(file, Scope(self._symbols, file, for_options=True))
             check(file, self._symbols)
             check_visibility(file)
+        elif file.serialized is self._inputs.descriptors.get(file.name) and not (file.errors or file.incomplete):
+            check_descriptor(file)
+            file.serialized = self._canonicalizer.descriptor(file.serialized)
 
 
 def _text(path: Path) -> str:
@@ -140,7 +181,7 @@ def _mistakes(file: File) -> list[Mistake]:
     errors = sorted(dict.fromkeys(file.errors), key=lambda error: error[0])
     found = []
     for at, text in errors[:_MAX_ERRORS]:
-        line, column = (-1, -1) if at < 0 else file.tokens.position(at)
+        line, column = (-1, -1) if at < 0 or file.serialized else file.tokens.position(at)
         found.append(Mistake(text, file.name, line + 1, column + 1))
     if len(errors) > _MAX_ERRORS:
         found.append(Mistake(f"and {len(errors) - _MAX_ERRORS} more errors", file.name))

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 from orbit_net.compiler.errors import CompileError, Mistake
 from orbit_net.compiler.frontend import read_files
+from orbit_net.compiler.frontend.file_names import check_name
 from orbit_net.compiler.importer import import_sources
-from orbit_net.compiler.inputs import Inputs, check_name, find_inputs
+from orbit_net.compiler.inputs import Inputs
 
 from .messages import messages_source
 from .names import module_name, module_path
@@ -17,17 +18,15 @@ from .services import ADAPTER_IMPORT, EITHER_IMPORT, services_source
 from .typing_stub import typing_source
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
     from types import ModuleType
 
 
-def compile_protos(files: Iterable[str], proto_paths: Sequence[Path] = ()) -> dict[str, str]:
+def compile_inputs(inputs: Inputs) -> dict[str, str]:
     """Return the ``_pb2.py``, ``_pb2.pyi`` and ``_pb2_grpc.py`` source of each given proto (not its imports), by path.
 
     Raises:
         CompileError: A file is missing or invalid, or two files have the same module name.
     """
-    inputs = find_inputs(files, proto_paths)
     parsed = {file.name: file for file in read_files(inputs)}
     generated: dict[str, str] = {}
     owners: dict[str, str] = {}

@@ -10,7 +10,7 @@ from orbit_net.compiler.marker import GRPCIO_MARK
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from orbit_net.compiler.frontend.tree import File, Node
+    from orbit_net.compiler.frontend.tree import File
 
 
 def module_name(proto: str) -> str:
@@ -53,8 +53,3 @@ def import_lines(protos: Iterable[str]) -> list[str]:
         else:
             lines.append(f"{f'from {package} ' if package else ''}import {last} as {alias(proto)}")
     return lines
-
-
-def local_name(node: Node) -> str:
-    """Return the dotted name of a message or an enum within its file."""
-    return node.full_name.removeprefix(f"{node.file.full_name}.")

@@ -6,8 +6,9 @@ import keyword
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.compiler.comments import docstring, full_comment
+from orbit_net.compiler.symbols import local_name
 
-from .names import alias, header, import_lines, is_importable, local_name
+from .names import alias, header, import_lines, is_importable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net.compiler.comments import docstring, main_comment
 from orbit_net.compiler.frontend.tree import INTEGER_RANGES, Enum, Label, Message, Type
+from orbit_net.compiler.symbols import local_name
 
-from .names import alias, header, import_lines, is_importable, local_name, module_name
+from .names import alias, header, import_lines, is_importable, module_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

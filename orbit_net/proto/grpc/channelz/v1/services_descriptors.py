@@ -5,15 +5,15 @@
 __all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
+    # google/protobuf/any.proto
+    b"\x0a\x19google/protobuf/any.proto\x12\x0fgoogle.protobuf\"6\x0a\x03Any\x12\x19\x0a\x08type_url\x18\x01 \x01(\x09"
+    b"R\x07typeUrl\x12\x14\x0a\x05value\x18\x02 \x01(\x0cR\x05valueBv\x0a\x13com.google.protobufB\x08AnyProtoP\x01Z,go"
+    b"ogle.golang.org/protobuf/types/known/anypb\xa2\x02\x03GPB\xaa\x02\x1eGoogle.Protobuf.WellKnownTypesb\x06proto3",
     # google/protobuf/duration.proto
     b"\x0a\x1egoogle/protobuf/duration.proto\x12\x0fgoogle.protobuf\":\x0a\x08Duration\x12\x18\x0a\x07seconds\x18\x01 "
     b"\x01(\x03R\x07seconds\x12\x14\x0a\x05nanos\x18\x02 \x01(\x05R\x05nanosB\x83\x01\x0a\x13com.google.protobufB\x0dD"
     b"urationProtoP\x01Z1google.golang.org/protobuf/types/known/durationpb\xf8\x01\x01\xa2\x02\x03GPB\xaa\x02\x1eGoogl"
     b"e.Protobuf.WellKnownTypesb\x06proto3",
-    # google/protobuf/any.proto
-    b"\x0a\x19google/protobuf/any.proto\x12\x0fgoogle.protobuf\"6\x0a\x03Any\x12\x19\x0a\x08type_url\x18\x01 \x01(\x09"
-    b"R\x07typeUrl\x12\x14\x0a\x05value\x18\x02 \x01(\x0cR\x05valueBv\x0a\x13com.google.protobufB\x08AnyProtoP\x01Z,go"
-    b"ogle.golang.org/protobuf/types/known/anypb\xa2\x02\x03GPB\xaa\x02\x1eGoogle.Protobuf.WellKnownTypesb\x06proto3",
     # google/protobuf/timestamp.proto
     b"\x0a\x1fgoogle/protobuf/timestamp.proto\x12\x0fgoogle.protobuf\";\x0a\x09Timestamp\x12\x18\x0a\x07seconds\x18"
     b"\x01 \x01(\x03R\x07seconds\x12\x14\x0a\x05nanos\x18\x02 \x01(\x05R\x05nanosB\x85\x01\x0a\x13com.google.protobufB"

@@ -1,0 +1,134 @@
+"""Generates into a folder that has the output of other runs, without breaking that output.
+
+A proto package is one module, so two runs may need different parts of the same file. The header of each module names
+its protos. Those that the current run lacks are looked up like imports, and the module is generated from all of them.
+So every run writes the same text, and the folder needs no other state.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import PurePosixPath
+from typing import TYPE_CHECKING, Final
+
+from .build import generate_files
+from .errors import CompileError, Mistake
+from .frontend.loader import Loader
+from .images import is_built_in
+from .marker import PLAIN_PACKAGE, sources_of
+from .output import generated_modules, generated_text, stale_files
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+    from pathlib import Path
+
+    from .build import Generated
+    from .inputs import Inputs
+    from .parameters import Parameters
+
+__all__ = ["generate_into", "orphans"]
+
+_USED_BUILTINS: Final = {"DeprecationWarning", "bool", "bytes", "dict", "float", "int", "list", "str", "super"}
+_CLASS: Final = re.compile(r"^class (\w+)\(", re.MULTILINE)
+_TYPE: Final = re.compile(
+    r'^class (\w+)\((?:[^)]*\bname=|.*\n(?:(?: .*)?\n)*?    __proto_name__ = )"([\w.]+)"', re.MULTILINE
+)
+"""A class of a message or an enum, and its proto name."""
+
+
+def generate_into(inputs: Inputs, parameters: Parameters, directory: Path | None) -> Generated:
+    """Return the files to write to ``directory``. With None, earlier output is not considered.
+
+    Raises CompileError for invalid protos, and if classes would be lost because their proto is not found.
+    """
+    loader = Loader(inputs)
+    files = loader.read()
+    try:
+        if directory is None:
+            return generate_files(files, inputs.names, parameters)
+        return _Folder(directory, loader, inputs.names).generate(parameters)
+    except CompileError as error:
+        raise CompileError(*map(inputs.shown, error.mistakes)) from error
+
+
+def orphans(files: Mapping[str, str], inputs: Inputs, directory: Path) -> list[str]:
+    """Return the stale files, except those that evidently belong to another run because their protos still exist."""
+    stale = {path: sources_of(generated_text(directory / path)) for path in stale_files(files, directory)}
+    others = {name for names in stale.values() for name in names}.difference(inputs.names)
+    existing = {name for name in others if inputs.path_of(name) or is_built_in(name)}
+    alive = {path for path, names in stale.items() if existing.intersection(names)}
+    packages = {str(folder / "__init__.py") for path in alive for folder in PurePosixPath(path).parents}
+    return [path for path, names in stale.items() if path not in (alive if names else packages)]
+
+
+class _Folder:
+    """Adds the protos of other runs to the current one until the output is consistent."""
+
+    def __init__(self, directory: Path, loader: Loader, names: Iterable[str]) -> None:
+        self._directory = directory
+        self._loader = loader
+        self._present = generated_modules(directory)
+        self._with_stubs = set(names)
+        self._with_messages: set[str] = set()
+
+    def generate(self, parameters: Parameters) -> Generated:
+        while True:
+            generated = generate_files(
+                self._loader.files, self._with_stubs, parameters, self._with_messages, self._present
+            )
+            files = generated.files
+            # The parent of a package of this run may have the messages of another.
+            for path in [path for path in files if files[path] == PLAIN_PACKAGE and sources_of(self._old(path))]:
+                del files[path]
+            count = len(self._with_stubs) + len(self._with_messages)
+            affected = sorted({*files, *self._users_of_renamed_classes(files), *self._hidden_by_new_packages(files)})
+            mistakes = [mistake for path in affected for mistake in self._adopt(path, files.get(path, ""))]
+            if count == len(self._with_stubs) + len(self._with_messages):
+                if mistakes:
+                    raise CompileError(*mistakes)
+                return generated
+
+    def _old(self, path: str) -> str:
+        return generated_text(self._directory / path)
+
+    def _adopt(self, path: str, new: str) -> Iterator[Mistake]:
+        """Add the protos of a module that its ``new`` text lacks. Yield an error if that fails and loses classes."""
+        old, missing = self._old(path), []
+        *folders, module = path.split("/")
+        for name in sorted(set(sources_of(old)).difference(sources_of(new))):
+            if self._loader.add(name, lambda package: _bare(package.split(".")) == _bare(folders)):
+                (self._with_messages if module == "__init__.py" else self._with_stubs).add(name)
+            else:
+                missing.append(name)
+        if missing and (_declared(old) - _declared(new)):
+            yield Mistake(
+                f"has classes from {', '.join(missing)}, which this run cannot find or compile. To keep them, add "
+                "those protos to the inputs or to -I; to drop them, delete this file or use gen --prune",
+                str(self._directory / path),
+            )
+
+    def _users_of_renamed_classes(self, files: Mapping[str, str]) -> Iterator[str]:
+        """Yield the modules that may refer to a class which has lost its name in a new collision."""
+        changed = {path: old for path in files if (old := self._old(path)) != files[path]}
+        before = {proto: (path, name) for path, old in changed.items() for name, proto in _TYPE.findall(old)}
+        after = {proto: (path, name) for path in changed for name, proto in _TYPE.findall(files[path])}
+        if renamed := {place[1] for proto, place in before.items() if after.get(proto, place) != place}:
+            yield from (path for path in self._present if renamed.intersection(re.findall(r"\w+", self._old(path))))
+
+    def _hidden_by_new_packages(self, files: Iterable[str]) -> Iterator[str]:
+        """Yield the modules that a new package would shadow, or in which importing it would rebind a name."""
+        for folder in {folder for path in files for folder in PurePosixPath(path).parents[:-1]}:
+            if not (self._directory / folder).is_dir():
+                yield f"{folder}.py"
+                parent, binding = str(folder.parent / "__init__.py"), rf"^(class|import|from)\b.* {folder.name}(\(|$)"
+                if folder.name in _USED_BUILTINS or re.search(binding, self._old(parent), re.MULTILINE):
+                    yield parent
+
+
+def _declared(text: str) -> set[str]:
+    return {*_CLASS.findall(text), *(proto for _, proto in _TYPE.findall(text))}
+
+
+def _bare(parts: Iterable[str]) -> str:
+    """Return the name of a package without the underscores that the fallback rule may change."""
+    return ".".join(part.strip("_") for part in parts)

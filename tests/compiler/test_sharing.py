@@ -1,0 +1,101 @@
+"""Several runs of ``gen`` and of the plugin into one output folder."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+
+from orbit_net.compiler import generate
+from orbit_net.compiler.frontend import read_protos
+from orbit_net.compiler.inputs import find_inputs
+
+
+def _uses(package, kind):
+    message = f"message M {{ google.protobuf.{kind} value = 1; }}"
+    return f'package {package}; import "google/protobuf/{kind.lower()}.proto"; {message}'
+
+
+def test_second_run_keeps_the_well_known_types_and_the_pool_of_the_first(here, imported):
+    here.add({"one/api.proto": _uses("first", "Empty"), "two/api.proto": _uses("second", "Any")})
+    assert here.gen("one") == here.gen("two") == here.gen("--check", "one") == here.gen("--check", "two") == 0
+    first = imported("first").M.parse(b"\n\0")
+    assert first.value == imported("google.protobuf").Empty()
+    assert imported("google.protobuf").Any.pack(first).unpack() == first
+
+
+PAIRS = {
+    "well-known types": (_uses("a", "Empty"), _uses("b", "Struct")),
+    "one package": ("package a; message A {} service S {}", "package a; message B {} service T {}"),
+    "parent and child": ("package a; message A {}", "package a.b; message B {}"),
+    "child named like an import": (_uses("a", "Timestamp"), "package a.datetime; message B {}"),
+    "child named like a class": ("package a; message m {}", "package a.M; message B {}"),
+    "keyword packages": ("package a.in; message A {}", "package a.in_; message B {}"),
+    "new collision": (
+        'package a; import "order.proto"; message A { shop.Order.Status status = 1; }',
+        "package shop; message OrderStatus {}",
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["--on-path"]])
+@pytest.mark.parametrize("pair", PAIRS)
+def test_two_runs_in_any_order_write_what_one_run_writes(here, pair, options):
+    names = ["a.proto", "b.proto"]
+    here.add(dict(zip(names, PAIRS[pair], strict=True)))
+    here.add({"order.proto": "package shop; message Order {\n// Doc.\n//\n// More.\nenum Status { OPEN = 0; } }"})
+    assert here.gen(*options, *names) == 0
+    together = here.output()
+    for order in (names, names[::-1]):
+        shutil.rmtree("out")
+        for name in order:
+            assert here.gen(*options, name) == 0
+            assert "stale" not in here.errors
+        assert here.output() == together
+        assert [here.gen("--check", *options, name) for name in names] == [0, 0]
+
+
+def test_run_that_cannot_find_a_proto_of_a_shared_package_writes_nothing(here, imported):
+    here.add({"one/a.proto": "package p; message A {}", "two/b.proto": "package p; message B {}"})
+    here.gen("one")
+    before = here.output()
+    assert here.gen("two") == 1
+    assert "a.proto" in here.errors
+    assert here.output() == before
+    assert here.gen("-Ione", "two") == 0
+    assert imported("p").__all__ == ["A", "B"]
+
+
+@pytest.mark.parametrize("keep_old_file", [False, True])
+def test_messages_may_move_to_another_file(here, keep_old_file):
+    here.add(dict.fromkeys(["old.proto", "new.proto"], "package p; message A {} service S {}"))
+    here.gen("old.proto")
+    if not keep_old_file:
+        Path("old.proto").unlink()
+    assert here.gen("new.proto") == here.gen("--check", "--prune", "new.proto") == 0
+
+
+def _plugin(name, parameter):
+    files = map(FileDescriptorProto.FromString, read_protos(find_inputs([name], [])))
+    response = generate(CodeGeneratorRequest(file_to_generate=[name], proto_file=files, parameter=parameter))
+    return response.error or {f"out/{file.name}": file.content for file in response.file}
+
+
+@pytest.mark.parametrize("parameter", ["messages", "messages,out=out"])
+def test_plugin_keeps_handwritten_init_files_and_passes_the_check(here, parameter):
+    here.add({"a.proto": _uses("a.v1", "Empty"), "out/__init__.py": "x = 1", "out/a/__init__.py": ""})
+    here.add(_plugin("a.proto", parameter))
+    assert (here.output()["__init__.py"], here.output()["a/__init__.py"]) == ("x = 1", "")
+    assert here.gen("--check", "a.proto") == 0
+
+
+def test_plugin_that_knows_the_folder_shares_it_and_overwrites_nothing_handwritten(here):
+    here.add({"a.proto": _uses("a", "Empty"), "b.proto": _uses("b", "Struct")})
+    for name in ("a.proto", "b.proto"):
+        here.add(_plugin(name, "messages,out=out"))
+    assert here.gen("--out=together", ".") == 0
+    assert here.output() == here.output("together")
+    here.add({"out/a/__init__.py": "x = 1"})
+    assert "overwritten" in _plugin("a.proto", "messages,out=out")
