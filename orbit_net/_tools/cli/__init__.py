@@ -7,7 +7,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from orbit_net._base.extras import install_command
-from orbit_net._tools.cli.application import COMMANDS
+from orbit_net._tools.cli.application import COMMANDS, command_first
 from orbit_net._tools.cli.encoding import tolerate_any_output
 
 if TYPE_CHECKING:
@@ -26,6 +26,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _leave_out_directory()
         arguments = sys.argv[1:]
     tolerate_any_output()
+    arguments = command_first(arguments)
     command = COMMANDS.get(arguments[0]) if arguments else None
     if command is None or not command.is_plain:
         try:

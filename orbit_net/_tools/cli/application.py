@@ -11,6 +11,8 @@ A command's module defines one of the following, and needs the extra ``cli`` unl
     for :mod:`argparse`, which needs no extra and loads ten times faster.
 """
 
+from collections.abc import Container, Sequence
+from itertools import islice
 from typing import Final, NamedTuple
 
 
@@ -56,3 +58,35 @@ COMMANDS: Final = {
     "top": Command("orbit_net._tools.cli.top", "monitor a cluster live"),
     "tx": Command("orbit_net._tools.cli.tx", "list a node's transactions, and resolve those in doubt"),
 }
+
+
+_SWITCHES: Final = frozenset(
+    {"plaintext", "insecure", "unix", "expand-headers", "emit-defaults", "allow-unknown-fields", "msg-template"}
+    | {"v", "verbose", "json", "watch"}
+)
+"""The options without a value that may precede the command."""
+
+
+def command_first(arguments: Sequence[str]) -> Sequence[str]:
+    """Reorder arguments in grpcurl's order: ``OPTIONS [TARGET] COMMAND``, or ``OPTIONS TARGET METHOD`` for a call."""
+    if not arguments or arguments[0] in (*COMMANDS, "-h", "--help", "--version"):
+        return arguments
+    end = arguments.index("--") if "--" in arguments else len(arguments)
+    options, operands, words = [], list[str](), iter(arguments[:end])
+    for word in words:
+        if word.startswith("-"):
+            has_value = "=" not in word and word.lstrip("-") not in _SWITCHES
+            options += [word, *islice(words, has_value)]
+        elif word in COMMANDS and (not operands or (len(operands) == 1 and word in ("list", "describe", "health"))):
+            return [word, *operands, *words, *options, *arguments[end:]]
+        else:
+            operands.append(word)
+    is_call = len(operands) == 2 and not operands[0].replace("-", "").isalpha()  # not a misspelled command
+    return ["call", *arguments] if is_call else arguments
+
+
+def with_double_dashes(arguments: Sequence[str], options: Container[str]) -> list[str]:
+    """Replace grpcurl's spelling of long options, such as ``-plaintext``."""
+    end = arguments.index("--") if "--" in arguments else len(arguments)
+    words = [f"-{word}" if f"-{word.partition('=')[0]}" in options else word for word in arguments[:end]]
+    return [*words, *arguments[end:]]

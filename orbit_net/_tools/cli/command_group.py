@@ -11,7 +11,7 @@ from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
 import orbit_net
-from orbit_net._tools.cli.application import COMMANDS
+from orbit_net._tools.cli.application import COMMANDS, with_double_dashes
 from orbit_net._tools.cli.failure import CommandError, report
 from orbit_net._tools.cli.parameters import flat, help_text
 from orbit_net._tools.cli.plain import options_of
@@ -73,7 +73,7 @@ class _Command(TyperCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         names = {name for parameter in self.params for name in parameter.opts}
-        return super().parse_args(ctx, [f"-{word}" if f"-{word.partition('=')[0]}" in names else word for word in args])
+        return super().parse_args(ctx, with_double_dashes(args, names))
 
 
 @cache
@@ -85,6 +85,7 @@ def _loaded(name: str) -> Any:
         app.rich_markup_mode = None
         for command in app.registered_commands:
             assert command.callback is not None
+            command.cls = _Command
             command.help = command.help or help_text(command.callback)
             command.callback = flat(command.callback)
         return get_group(app)

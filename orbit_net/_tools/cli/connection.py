@@ -33,6 +33,7 @@ class ConnectionOptions:
     """The command-line options for the connection and its calls."""
 
     plaintext: bool = option(False, "do not use TLS")
+    unix: bool = option(False, "the target is the path of a Unix socket")
     insecure: bool = option(False, "do not check the server's certificate")
     cacert: Path | None = option(None, "CA certificates to trust, PEM (default: the system's)", metavar="FILE")
     cert: Path | None = option(None, "client certificate for mutual TLS, PEM", metavar="FILE")
@@ -85,6 +86,10 @@ def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channe
 
     Raises :class:`ConfigurationError` for contradictory options and unusable files.
     """
+    if options.unix and not target.startswith(("unix:", "unix-abstract:")):
+        target = f"unix-abstract:{target[1:]}" if target.startswith("@") else f"unix:{target}"
+    elif re.fullmatch(r":\d+", target):
+        target = f"localhost{target}"
     timeout = options.connect_timeout if options.max_time is None else min(options.connect_timeout, options.max_time)
     settings = ChannelSettings(
         connect_timeout=timeout,
@@ -107,7 +112,17 @@ async def connect(channel: Channel, *, status: int = 1) -> None:
     if state is not Connectivity.READY:
         errors = [subchannel.last_error for subchannel in channel.transport.subchannels]
         reason = next((str(error) for error in errors if error), f"no connection to {channel.target}")
-        raise CommandError(reason, status)
+        raise CommandError(with_tls_hint(reason), status)
+
+
+def with_tls_hint(reason: str) -> str:
+    """Name ``--plaintext`` in a connection error that the option may explain."""
+    if "this channel is plain text" in reason:
+        return f"{reason}; leave out --plaintext"
+    # Many plaintext servers close the connection without a response.
+    if re.search("expects TLS|during the handshake|handshake was interrupted", reason):
+        return f"{reason}; if the server does not use TLS, add --plaintext"
+    return reason
 
 
 def _credentials(target: str, options: ConnectionOptions) -> "TlsConfig | Credentials | None":

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import orbit_net
 from orbit_net._base.extras import install_command
-from orbit_net._tools.cli.application import COMMANDS
+from orbit_net._tools.cli.application import COMMANDS, with_double_dashes
 from orbit_net._tools.cli.failure import report
 
 if TYPE_CHECKING:
@@ -26,6 +26,9 @@ def run(arguments: Sequence[str]) -> int:
     for command in COMMANDS.values() if named is None else [named]:
         if command.is_plain:
             import_module(command.module).add_to(commands)
+    if named is not None:
+        names = {name for action in options_of(arguments[0]) for name in action.option_strings}
+        arguments = with_double_dashes(arguments, names)
     try:
         options = parser.parse_args(arguments)
     except SystemExit as ending:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._tools.cli.connection import with_tls_hint
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.proto.orbit.node import GetReportRequest, ListTransactionsRequest
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
@@ -93,7 +94,7 @@ class ClusterWatch:
             report = await stub.get_report(GetReportRequest(), timeout=self._patience)
         except RpcError as error:
             reason = _STATUSES.get(error.status) or error.message or error.status.name
-            self.census.miss(target, reason, anyio.current_time())
+            self.census.miss(target, with_tls_hint(reason), anyio.current_time())
         else:
             doubts = await self._doubts(stub) if report.transactions and report.transactions.in_doubt else ()
             self.census.hear(target, report, anyio.current_time(), doubts)

@@ -1,0 +1,47 @@
+"""Command lines in the style of grpcurl."""
+
+import pytest
+
+from orbit_net._tools.cli.application import command_first
+from orbit_net.cli import main
+from orbit_net.health import GrpcHealthService, HealthRegistry
+from orbit_net.sync import Server
+
+
+@pytest.mark.parametrize(
+    ("line", "printed"),
+    [
+        ("-plaintext list {}", "library.v1.Library"),
+        ("-plaintext -authority describe {} list", "library.v1.Library"),
+        ("--plaintext {} describe library.v1.Book", "message Book"),
+        ("-plaintext -max-time=60 health {}", "SERVING"),
+        ("-plaintext -d {{}} {} grpc.health.v1.Health/Check", "SERVING"),
+    ],
+)
+def test_options_and_a_bare_port_may_precede_the_command(foreign, capsys, line, printed):
+    assert main(line.format(foreign[foreign.rindex(":") :]).split()) == 0
+    assert printed in capsys.readouterr().out
+
+
+def test_leading_options_follow_a_subcommand_and_precede_its_literal_arguments():
+    given = ["-plaintext", "kv", "put", ":1", "--", "-json"]
+    assert command_first(given) == ["kv", "put", ":1", "-plaintext", "--", "-json"]
+
+
+def test_misspelled_command_is_not_taken_for_a_target(capsys):
+    assert main(["lst", "localhost:1"]) == 2
+    assert "'list'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", [["list"], ["health"], ["members", "list"], ["status"]], ids=" ".join)
+def test_forgotten_plaintext_option_is_named_in_the_error(foreign, capsys, command):
+    assert main([*command, foreign]) != 0
+    assert "--plaintext" in "".join(capsys.readouterr())
+
+
+def test_unix_option_takes_the_target_as_a_socket_path(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    with Server([GrpcHealthService(HealthRegistry())]) as server:
+        server.listen("unix:health.sock")
+        assert main(["-plaintext", "-unix", "health.sock", "health"]) == 0
+    assert "SERVING" in capsys.readouterr().out
