@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from abc import ABC, abstractmethod
-from inspect import isasyncgenfunction, iscoroutinefunction
+from inspect import getattr_static, isasyncgenfunction, iscoroutinefunction
 from typing import TYPE_CHECKING, Any
 
 from grpclib.const import Cardinality
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from grpclib.const import Handler
 
     from orbit_net._rpc.server.call import ServerStream
+
+_log = logging.getLogger("orbit_net.server")
 
 
 @set_module("orbit_net.server")
@@ -63,3 +66,32 @@ class Service(ABC):
         if iscoroutinefunction(method):
             return method
         return handle if isasyncgenfunction(method) else PlainMethod(method, Cardinality.STREAM_STREAM).handle
+
+
+def warn_of_misnamed_methods(service: Any) -> None:
+    """Log each public method whose name differs from that of an unimplemented rpc only in case or underscores."""
+    # A generated base defines __mapping__ and a placeholder for each rpc. A subclass may extend the mapping.
+    mapping = [cls for cls in type(service).__mro__ if "__mapping__" in vars(cls) and cls is not Service]
+    bases = [cls for cls in mapping if not any(other in cls.__mro__[1:] for other in mapping)]
+    if type(service) in bases:
+        return
+    placeholders = {name: method for cls in reversed(bases) for name, method in vars(cls).items()}
+    methods = {name: getattr_static(service, name, None) for name in dir(service) if not name.startswith("_")}
+    unimplemented = {_folded(name): name for name, method in placeholders.items() if methods.get(name, name) is method}
+    for name, method in methods.items():
+        key = _folded(name)
+        if name in placeholders or key not in unimplemented or not callable(method):
+            continue
+        for path in service.__mapping__():
+            if _folded(path.rpartition("/")[2]) == key:
+                _log.warning(
+                    "%s.%s is not a handler, so %s is unimplemented: rename it to %s",
+                    type(service).__name__,
+                    name,
+                    path,
+                    unimplemented[key],
+                )
+
+
+def _folded(name: str) -> str:
+    return name.replace("_", "").lower()
