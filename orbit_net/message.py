@@ -42,12 +42,15 @@ import betterproto2
 from betterproto2 import Casing, OutputFormat
 
 from orbit_net._rpc.codec import times
+from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.fields import OPTIONS, FieldOptions, fields_of, is_compilable
+from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.functions import parse, serialize
 from orbit_net._rpc.codec.json_reader import from_dict, from_json
 from orbit_net._rpc.codec.json_values import write_duration, write_timestamp
 from orbit_net._rpc.codec.json_writer import to_dict
+from orbit_net._rpc.codec.oneofs import enforce_oneofs
 from orbit_net._rpc.codec.pool import URL_PREFIX, find_type, register
 from orbit_net.errors import EncodeError
 
@@ -183,6 +186,7 @@ class Message(betterproto2.Message):
         cls, *, name: str = "", extends: str = "", pool: betterproto2.MessagePool | None = None, **others: Any
     ) -> None:
         super().__init_subclass__(**others)
+        enforce_oneofs(cls)
         if name:
             cls.__proto_name__ = name
         if extends:
@@ -292,6 +296,17 @@ class Message(betterproto2.Message):
     def is_set(self, name: str) -> bool:
         """Return whether the field ``name`` has a value other than the one in a newly created, empty message."""
         return _is_set(self, name)
+
+    def WhichOneof(self, oneof: Any, /) -> str | None:  # noqa: N802 - protobuf's name, which no field can have
+        """Return the attribute name of the member of ``oneof`` that is set, or None.
+
+        Generated classes type both names as literals. Raises :class:`ValueError` if there is no such oneof.
+        """
+        members = [one.name for one in fields_of(type(self)) if one.group is not None and one.group == oneof]
+        if not members:
+            known = sorted({one.group for one in fields_of(type(self)) if one.group})
+            raise ValueError(f"{type(self).__name__} has no oneof {oneof!r}; it has {known or 'none'}")
+        return next((name for name in members if getattr(self, name) is not None), None)
 
 
 def _plain(message: object, name: str) -> Any:
@@ -410,14 +425,16 @@ class AnyBase(Message):
         value: bytes
 
     @classmethod
-    def pack(cls, message: betterproto2.Message, message_pool: betterproto2.MessagePool | None = None) -> Self:
-        """Return an Any that holds ``message``."""
+    def pack(cls, message: Any, message_pool: betterproto2.MessagePool | None = None) -> Self:
+        """Return an Any that holds ``message``, which may also be one of google.protobuf or protobuf-py."""
         urls, kind = (message_pool or cls.__proto_pool__).type_to_url, type(message)
-        name = getattr(kind, "__proto_name__", None)
+        name = getattr(kind, "__proto_name__", None) or foreign_name(kind)
+        if name is None and kind not in urls:
+            raise EncodeError(f"cannot pack a {kind.__name__}: it is not a message with a known protobuf name")
         packed = cls()
-        packed.type_url = urls[kind] if kind in urls or name is None else URL_PREFIX + name
+        packed.type_url = urls.get(kind, f"{URL_PREFIX}{name}")
         # Classes generated earlier have betterproto2's `bytes`, which changes some values.
-        packed.value = serialize(message) if is_compilable(kind) else bytes(message)
+        packed.value = serialize(message) if is_compilable(kind) else MessageCodec().encode(message, kind)
         return packed
 
     def unpack(self, message_pool: betterproto2.MessagePool | None = None) -> betterproto2.Message | None:
@@ -425,10 +442,14 @@ class AnyBase(Message):
         if not self.type_url:
             return None
         kind = find_type(type(self), self.type_url, message_pool)
+        if foreign_name(kind):
+            return cast("betterproto2.Message", MessageCodec().decode(self.value, kind))
         return cast("betterproto2.Message", parse(kind, self.value) if is_compilable(kind) else kind.parse(self.value))
 
     def to_dict(self, **options: Any) -> dict[str, Any]:
         """Return the ProtoJSON form: the message inside, and its type URL under ``@type``."""
-        if options.get("output_format") == OutputFormat.PYTHON and (inside := self.unpack()) is not None:
+        if options.get("output_format") == OutputFormat.PYTHON and isinstance(
+            inside := self.unpack(), betterproto2.Message
+        ):
             return {"@type": self.type_url, **inside.to_dict(**options)}
         return super().to_dict(**options)

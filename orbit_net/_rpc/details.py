@@ -10,6 +10,7 @@ from grpclib.encoding.base import StatusDetailsCodecBase
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.codec.codec import Codec
+from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net.errors import CodecError, EncodeError
 from orbit_net.proto.google.protobuf import Any as AnyMessage
 from orbit_net.proto.google.rpc import (
@@ -113,9 +114,8 @@ class StatusDetailsCodec(StatusDetailsCodecBase):
 
 def _name(kind: type[Any]) -> str:
     """Return the full protobuf name of a generated class."""
-    descriptor = getattr(kind, "DESCRIPTOR", None)  # google.protobuf's
-    if descriptor is not None:
-        return str(descriptor.full_name)
+    if name := foreign_name(kind):
+        return name
     if issubclass(kind, betterproto2.Message):
         # A class does not know its own name, but its package's message pool does.
         pool = getattr(sys.modules.get(kind.__module__), "default_message_pool", None)

@@ -39,10 +39,11 @@ class AnyCodec(Protocol):
 
 @set_module("orbit_net.codec")
 class MessageCodec:
-    """A protobuf codec that calls the messages' own ``SerializeToString`` and ``FromString`` methods.
+    """A protobuf codec that calls the messages' own methods.
 
-    It works with betterproto2, betterproto and google.protobuf classes. Raises :class:`MessageTypeError` (an
-    :class:`EncodeError`) for an object of the wrong type, and :class:`DecodeError` for invalid bytes.
+    It works with the classes of betterproto2, betterproto, google.protobuf and Buf's protobuf-py. Raises
+    :class:`MessageTypeError` (an :class:`EncodeError`) for an object of the wrong type, and :class:`DecodeError` for
+    invalid bytes.
     """
 
     __content_subtype__ = "proto"
@@ -51,7 +52,7 @@ class MessageCodec:
         """Return the bytes of ``message``, which must be an instance of ``message_type``."""
         _check_type(message, message_type)
         try:
-            data: bytes = message.SerializeToString()
+            data: bytes = (getattr(message, "SerializeToString", None) or _method(message, "to_binary"))()
         except Exception as error:
             raise EncodeError(f"{type(message).__name__} cannot be encoded: {error}") from error
         return data
@@ -59,7 +60,7 @@ class MessageCodec:
     def decode(self, data: bytes, message_type: Any) -> Any:
         """Return a new ``message_type`` read from ``data``."""
         try:
-            return message_type.FromString(data)
+            return (getattr(message_type, "FromString", None) or _method(message_type, "from_binary"))(data)
         except Exception as error:
             raise DecodeError(f"{len(data)} bytes are not a valid {message_type.__name__}: {error}") from error
 
@@ -164,6 +165,12 @@ def _functions() -> ModuleType | None:
     from orbit_net._rpc.codec import functions  # noqa: PLC0415 - betterproto2 is slow to import
 
     return functions
+
+
+def _method(owner: Any, name: str) -> Any:
+    if not hasattr(owner, name):
+        raise TypeError("it is not a protobuf message; pass a codec= for it")
+    return getattr(owner, name)
 
 
 def _check_type(message: Any, message_type: Any) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from betterproto2 import Message
 
 from orbit_net._rpc.codec.fields import FIXED, VARINT, is_compilable
+from orbit_net._rpc.codec.oneofs import assignment
 from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, Members, write
 
 if TYPE_CHECKING:
@@ -59,9 +60,9 @@ def write_decoder(
             _add_cases(source, cases, field, fields, counted=counted)
         _loop(source, cases, counted=counted, keep=True, group=group)
         for field in fields:
-            source.line(f"message.{field.name} = {_local(field)}")
+            source.line(assignment(source, cls, field.name, _local(field)))
         with source.block("if unknown is None:"):
-            source.line("message._unknown_fields = b''")
+            source.line(assignment(source, cls, "_unknown_fields", "b''"))
         with source.block("elif unknown.__class__ is list:"):
             source.line("message._unknown_fields = b''.join(unknown)")
         if missing := " or ".join(f"{_local(field)} is None" for field in fields if field.required):

@@ -14,16 +14,20 @@ from betterproto2 import Casing
 from betterproto2.casing import safe_snake_case
 
 from orbit_net._rpc.codec import json_values
+from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import compile_function, encoder_of, variant_of
 from orbit_net._rpc.codec.decoder import default_of, is_plain
 from orbit_net._rpc.codec.failures import JsonSyntaxError, ParseError, UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
+from orbit_net._rpc.codec.foreign import foreign_from_dict, foreign_name
 from orbit_net._rpc.codec.functions import DEPTH
 from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
+from orbit_net._rpc.codec.oneofs import assignment
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
 from orbit_net._rpc.codec.runtime import Members
 from orbit_net._rpc.codec.source import Source
 from orbit_net._rpc.codec.times import duration_parts, duration_value, timestamp_parts, timestamp_value
+from orbit_net.errors import CodecError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -163,9 +167,10 @@ def _compile(cls: Any, options: _Options) -> Read:
             source.line("at = ''")
             for field in fields:
                 _field(source, field, oneofs.get(field.group), options)
+                source.line(assignment(source, cls, field.name, "value"))
         with source.block("except Invalid as error:"):
             source.lines("error.within(at)", "raise")
-        source.lines("message._unknown_fields = unknown", "return message")
+        source.lines(assignment(source, cls, "_unknown_fields", "unknown"), "return message")
     return compile_function(cls, source, "from_dict")
 
 
@@ -189,7 +194,6 @@ def _field(source: Source, field: Field, flag: str | None, options: _Options) ->
             source.lines(at, f"if {flag}: raise Invalid({flag} + {text!r})", f"{flag} = {field.json_name!r}")
     if field.required:
         source.line(f"if value is None: {at}; raise Invalid('the required field is not set')")
-    source.line(f"message.{field.name} = value")
 
 
 def _shortcut(source: Source, field: Field) -> str | None:
@@ -355,6 +359,12 @@ def _read_any(cls: Any, options: _Options, found: Any, depth: int) -> Any:
         packed = find_type(cls, url)
     except UnknownTypeError as error:
         raise Invalid(error.args[0], UnknownTypeError) from None
+    if foreign_name(packed):
+        try:
+            inside = foreign_from_dict(packed, rest, depth - 1, ignore_unknown=options.ignore_unknown)
+            return cls(url, MessageCodec().encode(inside, packed))
+        except CodecError as error:
+            raise Invalid(error.args[0]) from None
     value: Any = rest
     if well_known(packed) in SPECIAL:
         if "value" not in rest or (len(rest) > 1 and not options.ignore_unknown):

@@ -166,11 +166,14 @@ def read_field_mask(value: Any) -> list[str]:
     """Return the paths of a FieldMask."""
     if "_" in _read_string(value):
         raise unexpected("paths in lowerCamelCase", value)
-    return [_snake_case(path) for path in value.split(",") if path]
+    return list(filter(None, _snake_case(value).split(",")))
+
+
+_SNAKE_CASE: Final = {code: f"_{chr(code).lower()}" for code in range(ord("A"), ord("Z") + 1)}
 
 
 def _snake_case(path: str) -> str:
-    return re.sub(r"[A-Z]", lambda letter: f"_{letter[0].lower()}", path)
+    return path.translate(_SNAKE_CASE)
 
 
 # --- writing ---------------------------------------------------------------------------------------

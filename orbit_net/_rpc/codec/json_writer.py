@@ -9,15 +9,18 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from betterproto2 import Casing
 
 from orbit_net._rpc.codec import json_values
+from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import compile_function, variant_of
 from orbit_net._rpc.codec.failures import ParseError, SerializeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
+from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
 from orbit_net._rpc.codec.functions import DEPTH, encode_error, parse
 from orbit_net._rpc.codec.json_values import Invalid, write_key, write_scalar
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
 from orbit_net._rpc.codec.runtime import Broken, entries, expect, sequence
 from orbit_net._rpc.codec.source import Source
 from orbit_net._rpc.codec.times import duration_parts, timestamp_parts
+from orbit_net.errors import CodecError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -239,8 +242,10 @@ def _write_any(options: _Options, message: Any, depth: int) -> dict[str, Any]:
         raise Invalid("the message is nested too deeply")
     try:
         cls = find_type(type(message), message.type_url)
+        if foreign_name(cls):
+            return {"@type": message.type_url, **foreign_to_dict(MessageCodec().decode(message.value, cls))}
         packed = parse(cls, message.value)
-    except ParseError as error:
+    except CodecError as error:
         raise Invalid(error.args[0]) from None
     written = _writer_of(cls, options)(packed, depth - 1)
     return {"@type": message.type_url, **({"value": written} if well_known(cls) in SPECIAL else written)}

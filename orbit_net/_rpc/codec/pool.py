@@ -6,9 +6,11 @@ Classes from betterproto2's plugin declare neither their name nor their pool; bo
 from __future__ import annotations
 
 import sys
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.failures import UnknownTypeError
+from orbit_net._rpc.codec.foreign import google_class
 
 if TYPE_CHECKING:
     from betterproto2 import MessagePool
@@ -42,10 +44,19 @@ def extensions_of(cls: Any) -> list[Any]:
 
 
 def find_type(any_class: Any, url: str, pool: MessagePool | None = None) -> Any:
-    """Return the class for a type URL, of whatever host, from ``pool`` or else the pool of ``any_class``."""
+    """Return the class for a type URL, of whatever host, from ``pool`` or else the pool of ``any_class``.
+
+    A type that the pool lacks may be a well-known one, one of ``google.rpc``, or from an imported ``_pb2`` module.
+    """
     pool = pool or getattr(any_class, "__proto_pool__", None) or sys.modules[any_class.__module__].default_message_pool
     _, slash, name = url.rpartition("/")
     found = pool.url_to_type.get(url) or (slash and pool.url_to_type.get(URL_PREFIX + name))
+    if slash and not found:
+        package = name.split(".")[:2]
+        if package in (["google", "protobuf"], ["google", "rpc"]):
+            built_in = import_module(".".join(["orbit_net.proto", *package])).default_message_pool
+            found = built_in.url_to_type.get(URL_PREFIX + name)
+        found = found or google_class(name)
     if not found:
         raise UnknownTypeError(f"cannot unpack the unregistered type {url!r:.200}; import the module that defines it")
     return found

@@ -274,7 +274,8 @@ def test_encoding_two_members_of_a_oneof_is_rejected_with_the_path(data):
         "real": st.floats(0, 1),
     }
     names = data.draw(st.lists(st.sampled_from(sorted(values)), min_size=1, max_size=3, unique=True))
-    message = Everything(value=1, **{name: data.draw(values[name]) for name in names})
+    message = Everything(value=1)
+    vars(message).update({name: data.draw(values[name]) for name in names})  # assignment would clear the others
     if len(names) == 1:
         assert CODEC.decode(CODEC.encode(message, Everything), Everything) == message
         return

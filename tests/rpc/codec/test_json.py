@@ -17,6 +17,12 @@ from support.everything_google import google
 URL = "type.googleapis.com/"
 
 
+def with_two_members():
+    message = Everything(number=1)
+    vars(message)["text"] = ""
+    return message
+
+
 @pytest.mark.parametrize(
     ("cls", "canonical"),
     [
@@ -110,7 +116,7 @@ def test_unknown_fields_and_enum_names_can_be_ignored():
         (Scalars(an_int32=2**31), "Scalars.an_int32: 2147483648 is out of range"),
         (Scalars(a_string=None), "Scalars.a_string: expected a str"),
         (Lists(a_string="abc"), "Lists.a_string: expected a list"),
-        (Everything(number=1, text=""), "Everything: number and text are both set"),
+        (with_two_members(), "Everything: number and text are both set"),
         (WellKnown(instant=datetime(2000, 1, 1)), "WellKnown.instant: the datetime"),
         (WellKnown.parse(b"\x0a\x07\x08\xff\xff\xff\xff\xff\x7f"), "WellKnown.instant: Timestamp: seconds"),
         (WellKnown(struct=Struct({"a": Value(number_value=float("inf"))})), "WellKnown.struct['a']: a Value cannot"),

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import json
 from functools import lru_cache
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
+from orbit_net._rpc.codec.foreign import foreign_from_dict, foreign_name, foreign_to_dict
 from orbit_net._rpc.codec.functions import DEPTH
 from orbit_net._rpc.codec.json_reader import from_loaded, load_json
 from orbit_net._rpc.codec.json_writer import dict_writer
-from orbit_net.errors import DecodeError, EncodeError, MessageTypeError
+from orbit_net.errors import DecodeError, MessageTypeError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -30,8 +30,8 @@ dump_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
 def has_json(message_type: Any) -> bool:
-    """Return whether a class has a JSON form: it is a message of betterproto2 or google.protobuf."""
-    return hasattr(message_type, "DESCRIPTOR") or _is_compilable(message_type)
+    """Return whether a class has a JSON form: it is a message of betterproto2, google.protobuf or protobuf-py."""
+    return _is_compilable(message_type) or foreign_name(message_type) is not None
 
 
 class JsonCodec:
@@ -57,7 +57,7 @@ class JsonCodec:
         cls = type(message)
         write = self._writers.get(cls)
         if write is None:
-            write = self._writers[cls] = dict_writer(cls) if _is_compilable(message_type) else _google_dict
+            write = self._writers[cls] = dict_writer(cls) if _is_compilable(message_type) else foreign_to_dict
         return write(message)
 
     def decode(self, data: bytes, message_type: Any, amend: Callable[[Any], Any] | None = None) -> Any:
@@ -72,24 +72,11 @@ class JsonCodec:
             value = load_json(message_type, data.decode())
             if amend is not None:
                 value = amend(value)
-            return (from_loaded if _is_compilable(message_type) else _from_google)(message_type, value)
+            if _is_compilable(message_type):
+                return from_loaded(message_type, value)
+            return foreign_from_dict(message_type, value, DEPTH, ignore_unknown=True)
         except (DecodeError, UnicodeDecodeError) as error:
             raise GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {str(error)[:_SHOWN]}") from error
-
-
-def _google_dict(message: Any) -> Any:
-    try:
-        return import_module("google.protobuf.json_format").MessageToDict(message)
-    except Exception as error:
-        raise EncodeError(f"{type(message).__name__} cannot be encoded as JSON: {error}") from error
-
-
-def _from_google(message_type: Any, value: Any) -> Any:
-    try:
-        parse = import_module("google.protobuf.json_format").ParseDict
-        return parse(value, message_type(), ignore_unknown_fields=True, max_recursion_depth=DEPTH)
-    except Exception as error:
-        raise DecodeError(f"{message_type.__name__}: {error}") from error
 
 
 def _exceeds(data: bytes, limit: int) -> bool:

@@ -1,0 +1,50 @@
+"""Names and JSON of the messages of Google's ``protobuf`` and Buf's ``protobuf-py``, without depending on either."""
+
+from __future__ import annotations
+
+import json
+import sys
+from importlib import import_module
+from typing import Any
+
+from orbit_net.errors import DecodeError, EncodeError
+
+
+def foreign_name(cls: Any) -> str | None:
+    """Return the full protobuf name of a message class of those libraries, and None for any other class."""
+    if hasattr(cls, "DESCRIPTOR"):
+        return str(cls.DESCRIPTOR.full_name)
+    return str(cls.desc().type_name) if hasattr(cls, "from_binary") and hasattr(cls, "desc") else None
+
+
+def google_class(name: str) -> Any:
+    """Return the class of that name from the ``_pb2`` modules that the program has imported, or None."""
+    pools = sys.modules.get("google.protobuf.descriptor_pool")
+    if pools is None or not name.isascii():
+        return None
+    try:
+        descriptor = pools.Default().FindMessageTypeByName(name)
+    except KeyError:
+        return None
+    return import_module("google.protobuf.message_factory").GetMessageClass(descriptor)
+
+
+def foreign_to_dict(message: Any) -> Any:
+    """Return a message's ProtoJSON as Python values. Raises :class:`EncodeError`."""
+    try:
+        if hasattr(message, "DESCRIPTOR"):
+            return import_module("google.protobuf.json_format").MessageToDict(message)
+        return json.loads(message.to_json())
+    except Exception as error:
+        raise EncodeError(f"{type(message).__name__} cannot be encoded as JSON: {error}") from error
+
+
+def foreign_from_dict(cls: Any, value: Any, depth: int, *, ignore_unknown: bool) -> Any:
+    """Return the message for parsed ProtoJSON. Raises :class:`DecodeError`."""
+    try:
+        if hasattr(cls, "DESCRIPTOR"):
+            parse = import_module("google.protobuf.json_format").ParseDict
+            return parse(value, cls(), ignore_unknown_fields=ignore_unknown, max_recursion_depth=depth)
+        return cls.from_json(json.dumps(value), ignore_unknown_fields=ignore_unknown)
+    except Exception as error:
+        raise DecodeError(f"{cls.__name__}: {error}") from error

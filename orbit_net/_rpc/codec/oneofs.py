@@ -1,0 +1,97 @@
+"""Makes setting a member of a oneof clear the others (protobuf's language guide, "Oneof Features").
+
+Fields stay plain attributes, so reading costs nothing. Only a class with a oneof of several members gets a
+``__setattr__``. Its constructor and decoders bypass that, because they assign every field anyway.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from functools import wraps
+from inspect import get_annotations
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._rpc.codec.source import Source
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_put: Final = object.__setattr__
+_SETTER: Final = "_orbit_net_setter"
+
+
+class _Default:
+    def __repr__(self) -> str:
+        return "<factory>"  # as in the signature of a dataclass
+
+
+def enforce_oneofs(cls: Any) -> None:
+    """Add a ``__setattr__`` and a constructor to a message class, before ``@dataclass`` processes it."""
+    fields = {name: one for name, one in vars(cls).items() if isinstance(one, dataclasses.Field)}
+    by_name: dict[str | None, list[str]] = {}
+    for name, one in fields.items():
+        by_name.setdefault(getattr(one.metadata.get("betterproto"), "group", None), []).append(name)
+    oneofs = [members for name, members in by_name.items() if name is not None and len(members) > 1]
+    if not oneofs or cls.__setattr__ is not _put:
+        return
+    oneof_of = {name: members for members in oneofs for name in members}
+
+    def set_field(self: object, name: str, value: object) -> None:
+        if value is not None and name in oneof_of:
+            for member in oneof_of[name]:
+                if member != name:
+                    _put(self, member, None)
+        _put(self, name, value)
+
+    cls.__setattr__ = set_field
+    setattr(cls, _SETTER, set_field)
+    # Any other class was written by hand, and keeps the constructor of its dataclass.
+    generated = all("betterproto" in one.metadata for one in fields.values()) and [*get_annotations(cls)] == [*fields]
+    if generated and cls.__init__ is object.__init__:
+        cls.__init__ = _constructor(_compile_assign(cls, fields, oneofs), list(fields))
+
+
+def assignment(source: Source, cls: Any, name: str, value: str) -> str:
+    """Return the statement by which a decoder sets an attribute of ``message``."""
+    if cls.__setattr__ is getattr(cls, _SETTER, None):
+        return f"{source.constant('put', _put)}(message, {name!r}, {value})"
+    return f"message.{name} = {value}"
+
+
+def _constructor(assign: Callable[..., bool], names: list[str]) -> Callable[..., None]:
+    @wraps(assign)
+    def construct(self: Any, /, *positional: Any, **named: Any) -> None:
+        if assign(self, *positional, **named):
+            given = [*zip(names, positional, strict=False), *named.items()]
+            # The last argument wins. dataclasses.replace() passes the changes first, and then the old values.
+            if sys._getframe(1).f_globals is vars(dataclasses):  # noqa: SLF001
+                given.reverse()
+            for name, value in given:
+                setattr(self, name, value)
+        self.__post_init__()
+
+    return construct
+
+
+def _compile_assign(cls: Any, fields: dict[str, dataclasses.Field[Any]], oneofs: list[list[str]]) -> Any:
+    """Return a function that assigns the constructor's arguments, and returns whether a oneof got several members."""
+    # No field starts with two underscores.
+    source = Source()
+    source.constants.update(__put=_put, __setattr=setattr, __setter=cls.__setattr__, __default=_Default())
+    members = {name for oneof in oneofs for name in oneof}
+    parameters = ", ".join(f"{name}={None if name in members else '__default'}" for name in fields)
+    with source.block(f"def __init__(__self, {parameters}):"):
+        source.line("__set = __put if __self.__class__.__setattr__ is __setter else __setattr")
+        for name, one in fields.items():
+            factory = source.constant(f"__new_{name}", one.default_factory)
+            value = name if name in members else f"{factory}() if {name} is __default else {name}"
+            source.line(f"__set(__self, {name!r}, {value})")
+        for oneof in oneofs:
+            source.line("__count = 0")
+            source.lines(*(f"if {name} is not None: __count += 1" for name in oneof), "if __count > 1: return True")
+    exec(str(source), source.constants)
+    assign = source.constants["__init__"]
+    assign.__module__, assign.__qualname__ = cls.__module__, f"{cls.__qualname__}.__init__"
+    assign.__annotations__ = {**get_annotations(cls), "return": None}
+    return assign
