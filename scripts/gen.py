@@ -16,6 +16,8 @@ EXAMPLE = ROOT / "docs" / "examples" / "greeter"
 LIBRARY = ROOT / "docs" / "examples" / "library"
 CODEC = ROOT / "tests" / "rpc/codec" / "protos"
 CODEC_OUT = ROOT / "tests" / "support" / "everything"
+WELL_KNOWN = [f"google/protobuf/{name}.proto" for name in ("api", "empty", "field_mask", "struct")]
+"""With those that they and our protos import, these are all the well-known types. ``Any`` falls back on them."""
 
 
 def _generate(protos: Path, out: Path, *options: str) -> int:
@@ -32,7 +34,7 @@ def _describe(proto: str, out: Path) -> int:
 
 if __name__ == "__main__":
     sys.exit(
-        _generate(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune")
+        _generate(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune", *WELL_KNOWN)
         or _generate(EXAMPLE, EXAMPLE / "generated")
         or _generate(LIBRARY, LIBRARY / "generated")
         or _generate(CODEC, CODEC_OUT)

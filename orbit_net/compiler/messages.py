@@ -119,7 +119,27 @@ class _ModuleWriter:
         else:
             base = _BASES.get(message.full_name, "Message")
         head = self._dataclass(name, base, f'name="{message.full_name}"')
-        return _class(head, _description(message), self._body(fields), self._warnings(name, message, fields))
+        blocks = self._body(fields), self._warnings(name, message, fields), self._which_oneof(fields)
+        return _class(head, _description(message), *blocks)
+
+    def _which_oneof(self, fields: Mapping[str, Field]) -> str:
+        """Return the signatures of ``WhichOneof``, for type checkers."""
+        oneofs: dict[str, list[str]] = {}
+        for attribute, field in fields.items():
+            if field.oneof and not field.proto3_optional:
+                oneofs.setdefault(field.oneof.name, []).append(f'"{attribute}"')
+        if not oneofs:
+            return ""
+        typing = self._names.use("typing")
+        lines = [f"    if {typing}.TYPE_CHECKING:", ""]
+        for name, members in oneofs.items():
+            if len(oneofs) > 1:
+                lines.append(f"        @{typing}.overload")
+            head = f'        def WhichOneof(self, oneof: {typing}.Literal["{name}"], /) -> {typing}.Literal['
+            lines.append(call(head, members, "] | None: ..."))
+        if len(oneofs) > 1:
+            lines.append(f"        def WhichOneof(self, oneof: {typing}.Any, /) -> {typing}.Any: ...")
+        return "\n".join(lines)
 
     def _extension_class(self, extended: str, fields: Mapping[str, Field]) -> str:
         name = self._names.take(f"_{pascal_case(extended)}Extensions")

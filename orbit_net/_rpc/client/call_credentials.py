@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from inspect import isawaitable, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
-import anyio.to_thread
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.threads import run_blocking
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net.errors import ConfigurationError, MetadataError, RpcError
@@ -101,7 +101,7 @@ class CallCredentials:
     async def _fetch(self, context: AuthContext) -> Any:
         try:
             if self._blocking:
-                result = await anyio.to_thread.run_sync(self._provider, context, abandon_on_cancel=True)
+                result = await run_blocking(lambda: self._provider(context))
             else:
                 result = self._provider(context)
             return await result if isawaitable(result) else result

@@ -2,6 +2,7 @@
 # This file has been @generated
 # sources: etcdserverpb/rpc.proto
 
+import typing
 from dataclasses import dataclass
 
 from orbit_net import message as _pb
@@ -404,6 +405,12 @@ class Compare(_pb.Message, name="etcdserverpb.Compare", pool=default_message_poo
 
     range_end: "bytes" = _pb.field(64, "bytes")
     """Compare every key up to here."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["target_union"], /) -> typing.Literal[
+            "version", "create_revision", "mod_revision", "value", "lease"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -823,6 +830,12 @@ class RequestOp(_pb.Message, name="etcdserverpb.RequestOp", pool=default_message
     request_txn: "TxnRequest | None" = _pb.field(4, "message", optional=True, group="request")
     """Does a transaction within."""
 
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["request"], /) -> typing.Literal[
+            "request_range", "request_put", "request_delete_range", "request_txn"
+        ] | None: ...
+
 
 @dataclass(eq=False, repr=False)
 class ResponseHeader(_pb.Message, name="etcdserverpb.ResponseHeader", pool=default_message_pool):
@@ -860,6 +873,12 @@ class ResponseOp(_pb.Message, name="etcdserverpb.ResponseOp", pool=default_messa
 
     response_txn: "TxnResponse | None" = _pb.field(4, "message", optional=True, group="response")
     """What the transaction within did."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["response"], /) -> typing.Literal[
+            "response_range", "response_put", "response_delete_range", "response_txn"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -1007,6 +1026,12 @@ class WatchRequest(_pb.Message, name="etcdserverpb.WatchRequest", pool=default_m
 
     progress_request: "WatchProgressRequest | None" = _pb.field(3, "message", optional=True, group="request_union")
     """Tell how far the watches have come."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["request_union"], /) -> typing.Literal[
+            "create_request", "cancel_request", "progress_request"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

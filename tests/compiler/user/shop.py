@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
+from typing import Literal, assert_type
 
 import anyio
 from generated.acme.common import Color, Price
@@ -47,6 +48,8 @@ def messages() -> Item:
     item.data = Struct.from_dict({"a": 1})
     item.extra = Any.pack(Price(units=5))
     assert Item.parse(bytes(item)) == item
+    assert_type(item.WhichOneof("origin"), Literal["text", "copy", "when"] | None)
+    assert_type(item.WhichOneof("size"), Literal["small", "large"] | None)
     assert Item.from_dict(item.to_dict()).name == "bike"
     assert item.extra.unpack() == Price(units=5)
     assert Price in default_message_pool.type_to_url

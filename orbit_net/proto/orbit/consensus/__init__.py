@@ -2,6 +2,7 @@
 # This file has been @generated
 # sources: orbit/consensus/consensus.proto
 
+import typing
 from dataclasses import dataclass
 
 import betterproto2
@@ -136,6 +137,12 @@ class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", poo
     append_request: "AppendEntriesRequestProto | None" = _pb.field(3, "message", optional=True, group="message")
     append_response: "AppendEntriesResponseProto | None" = _pb.field(4, "message", optional=True, group="message")
     timeout_now: "TimeoutNowProto | None" = _pb.field(5, "message", optional=True, group="message")
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["message"], /) -> typing.Literal[
+            "vote_request", "vote_response", "append_request", "append_response", "timeout_now"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

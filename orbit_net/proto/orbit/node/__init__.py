@@ -2,6 +2,7 @@
 # This file has been @generated
 # sources: orbit/node/homes.proto, orbit/node/operator.proto, orbit/node/state.proto
 
+import typing
 from dataclasses import dataclass
 
 import betterproto2
@@ -516,6 +517,12 @@ class RepairStateRequest(_pb.Message, name="orbit.node.RepairStateRequest", pool
 
     cancel_reminder: "str | None" = _pb.field(5, "string", optional=True, group="change")
     """Cancels the reminder of this name."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["change"], /) -> typing.Literal[
+            "put", "delete", "cancel_reminder"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

@@ -3,6 +3,7 @@
 # sources: orbit/shared/addressable.proto, orbit/shared/connection.proto, orbit/shared/health.proto, orbit/shared/membership.proto, orbit/shared/messages.proto, orbit/shared/node.proto
 
 import datetime
+import typing
 from dataclasses import dataclass
 
 import betterproto2
@@ -285,6 +286,12 @@ class KeyProto(_pb.Message, name="orbit.shared.KeyProto", pool=default_message_p
     no_key: "NoKeyProto | None" = _pb.field(4, "message", optional=True, group="key")
     """The key of a type that has a single actor."""
 
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["key"], /) -> typing.Literal[
+            "string_key", "int32_key", "int64_key", "no_key"
+        ] | None: ...
+
 
 @dataclass(eq=False, repr=False)
 class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", pool=default_message_pool):
@@ -313,6 +320,17 @@ class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", 
         6, "message", optional=True, group="content"
     )
     """The method failed."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["content"], /) -> typing.Literal[
+            "error",
+            "info_request",
+            "info_response",
+            "invocation_request",
+            "invocation_response",
+            "invocation_response_error",
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -368,6 +386,12 @@ class MessageTargetProto(_pb.Message, name="orbit.shared.MessageTargetProto", po
         2, "message", optional=True, group="target"
     )
     """By way of other nodes."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["target"], /) -> typing.Literal[
+            "unicast_target", "routed_unicast_target"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

@@ -2,6 +2,7 @@
 # This file has been @generated
 # sources: orbit/transactions/exchange.proto, orbit/transactions/transaction.proto
 
+import typing
 from dataclasses import dataclass
 
 import betterproto2
@@ -401,6 +402,20 @@ class TransactionMessageProto(
 
     actor_state: "ActorStateMessage | None" = _pb.field(101, "message", optional=True, group="message_type")
     """The answer to that."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["message_type"], /) -> typing.Literal[
+            "prepare",
+            "vote",
+            "commit",
+            "abort",
+            "acknowledge",
+            "query_status",
+            "status_response",
+            "read",
+            "actor_state",
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

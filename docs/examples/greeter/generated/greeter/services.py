@@ -22,17 +22,17 @@ class GreeterStub(Stub):
     """Says hello, in each of the four kinds of calls."""
 
     def say(self, request: Hello, **options: Unpack[CallOptions]) -> UnaryCall[Reply]:
-        """Greets one."""
+        """Returns a greeting."""
         return self._unary_unary("/greeter.Greeter/Say", request, Reply, request_type=Hello, **options)
 
     def repeat(self, request: Hello, **options: Unpack[CallOptions]) -> ResponseStream[Reply]:
-        """Greets one again and again."""
+        """Streams several greetings."""
         return self._unary_stream("/greeter.Greeter/Repeat", request, Reply, request_type=Hello, **options)
 
     def gather(
         self, requests: Iterable[Hello] | AsyncIterable[Hello], **options: Unpack[CallOptions]
     ) -> UnaryCall[Reply]:
-        """Greets all of them at once."""
+        """Returns one greeting for all names."""
         return self._stream_unary("/greeter.Greeter/Gather", requests, Hello, Reply, **options)
 
     @overload
@@ -46,7 +46,7 @@ class GreeterStub(Stub):
     def chat(
         self, requests: Iterable[Hello] | AsyncIterable[Hello] | None = None, **options: Unpack[CallOptions]
     ) -> ClientStream[Hello, Reply] | ResponseStream[Reply]:
-        """Greets each as it comes."""
+        """Returns a greeting for each name as it arrives."""
         return self._stream_stream("/greeter.Greeter/Chat", Hello, Reply, requests, **options)
 
 
@@ -54,19 +54,19 @@ class GreeterBase(Service):
     """Says hello, in each of the four kinds of calls."""
 
     async def say(self, request: Hello) -> Reply:
-        """Greets one."""
+        """Returns a greeting."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /greeter.Greeter/Say is not implemented")
 
     def repeat(self, request: Hello) -> AsyncIterator[Reply]:
-        """Greets one again and again."""
+        """Streams several greetings."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /greeter.Greeter/Repeat is not implemented")
 
     async def gather(self, requests: AsyncIterator[Hello]) -> Reply:
-        """Greets all of them at once."""
+        """Returns one greeting for all names."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /greeter.Greeter/Gather is not implemented")
 
     def chat(self, stream: ServerStream[Hello, Reply]) -> Awaitable[None] | AsyncIterator[Reply]:
-        """Greets each as it comes."""
+        """Returns a greeting for each name as it arrives."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /greeter.Greeter/Chat is not implemented")
 
     def __mapping__(self) -> dict[str, Handler]:

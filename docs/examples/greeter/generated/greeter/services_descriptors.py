@@ -15,8 +15,8 @@ FILES: tuple[bytes, ...] = (
 
 COMMENTS: dict[str, str] = {
     'greeter.Greeter': 'Says hello, in each of the four kinds of calls.',
-    'greeter.Greeter.Say': 'Greets one.',
-    'greeter.Greeter.Repeat': 'Greets one again and again.',
-    'greeter.Greeter.Gather': 'Greets all of them at once.',
-    'greeter.Greeter.Chat': 'Greets each as it comes.',
+    'greeter.Greeter.Say': 'Returns a greeting.',
+    'greeter.Greeter.Repeat': 'Streams several greetings.',
+    'greeter.Greeter.Gather': 'Returns one greeting for all names.',
+    'greeter.Greeter.Chat': 'Returns a greeting for each name as it arrives.',
 }

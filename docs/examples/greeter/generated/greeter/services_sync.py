@@ -19,15 +19,15 @@ class GreeterStub(Stub):
     """Says hello, in each of the four kinds of calls."""
 
     def say(self, request: Hello, **options: Unpack[CallOptions]) -> Reply:
-        """Greets one."""
+        """Returns a greeting."""
         return self._unary_unary("/greeter.Greeter/Say", request, Reply, request_type=Hello, **options)
 
     def repeat(self, request: Hello, **options: Unpack[CallOptions]) -> ResponseStream[Reply]:
-        """Greets one again and again."""
+        """Streams several greetings."""
         return self._unary_stream("/greeter.Greeter/Repeat", request, Reply, request_type=Hello, **options)
 
     def gather(self, requests: Iterable[Hello], **options: Unpack[CallOptions]) -> Reply:
-        """Greets all of them at once."""
+        """Returns one greeting for all names."""
         return self._stream_unary("/greeter.Greeter/Gather", requests, Hello, Reply, **options)
 
     @overload
@@ -39,5 +39,5 @@ class GreeterStub(Stub):
     def chat(
         self, requests: Iterable[Hello] | None = None, **options: Unpack[CallOptions]
     ) -> ClientStream[Hello, Reply] | ResponseStream[Reply]:
-        """Greets each as it comes."""
+        """Returns a greeting for each name as it arrives."""
         return self._stream_stream("/greeter.Greeter/Chat", Hello, Reply, requests, **options)

@@ -3,6 +3,7 @@
 # sources: grpc/channelz/v1/channelz.proto
 
 import datetime
+import typing
 from dataclasses import dataclass
 
 from orbit_net import message as _pb
@@ -83,6 +84,12 @@ class Address(_pb.Message, name="grpc.channelz.v1.Address", pool=default_message
     tcpip_address: "AddressTcpIpAddress | None" = _pb.field(1, "message", optional=True, group="address")
     uds_address: "AddressUdsAddress | None" = _pb.field(2, "message", optional=True, group="address")
     other_address: "AddressOtherAddress | None" = _pb.field(3, "message", optional=True, group="address")
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["address"], /) -> typing.Literal[
+            "tcpip_address", "uds_address", "other_address"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -181,6 +188,12 @@ class ChannelTraceEvent(_pb.Message, name="grpc.channelz.v1.ChannelTraceEvent", 
     )
     channel_ref: "ChannelRef | None" = _pb.field(4, "message", optional=True, group="child_ref")
     subchannel_ref: "SubchannelRef | None" = _pb.field(5, "message", optional=True, group="child_ref")
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["child_ref"], /) -> typing.Literal[
+            "channel_ref", "subchannel_ref"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -287,6 +300,10 @@ class Security(_pb.Message, name="grpc.channelz.v1.Security", pool=default_messa
     tls: "SecurityTls | None" = _pb.field(1, "message", optional=True, group="model")
     other: "SecurityOtherSecurity | None" = _pb.field(2, "message", optional=True, group="model")
 
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["model"], /) -> typing.Literal["tls", "other"] | None: ...
+
 
 @dataclass(eq=False, repr=False)
 class SecurityOtherSecurity(_pb.Message, name="grpc.channelz.v1.Security.OtherSecurity", pool=default_message_pool):
@@ -308,6 +325,12 @@ class SecurityTls(_pb.Message, name="grpc.channelz.v1.Security.Tls", pool=defaul
     """Certificates, as DER."""
 
     remote_certificate: "bytes" = _pb.field(4, "bytes")
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["cipher_suite"], /) -> typing.Literal[
+            "standard_name", "other_name"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

@@ -2,6 +2,7 @@
 # This file has been @generated
 # sources: grpc/reflection/v1alpha/reflection.proto
 
+import typing
 from dataclasses import dataclass
 
 from orbit_net import message as _pb
@@ -107,6 +108,16 @@ class ServerReflectionRequest(
     list_services: "str | None" = _pb.field(7, "string", optional=True, group="message_request")
     """The full names of all services, whatever the text is."""
 
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["message_request"], /) -> typing.Literal[
+            "file_by_filename",
+            "file_containing_symbol",
+            "file_containing_extension",
+            "all_extension_numbers_of_type",
+            "list_services",
+        ] | None: ...
+
 
 @dataclass(eq=False, repr=False)
 class ServerReflectionResponse(
@@ -141,6 +152,12 @@ class ServerReflectionResponse(
 
     error_response: "ErrorResponse | None" = _pb.field(7, "message", optional=True, group="message_response")
     """To a question that has no answer."""
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["message_response"], /) -> typing.Literal[
+            "file_descriptor_response", "all_extension_numbers_response", "list_services_response", "error_response"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

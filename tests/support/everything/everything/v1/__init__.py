@@ -3,6 +3,7 @@
 # sources: everything/v1/everything.proto
 
 import datetime
+import typing
 from dataclasses import dataclass
 
 import betterproto2
@@ -77,6 +78,12 @@ class Everything(_pb.Message, name="everything.v1.Everything", pool=default_mess
 
     farther: "Scalars | None" = _pb.field(2048, "message", optional=True)
     farthest: "str" = _pb.field(536870911, "string")
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["choice"], /) -> typing.Literal[
+            "number", "text", "scalars_choice", "self", "at", "colour_choice", "flag", "real"
+        ] | None: ...
 
 
 @dataclass(eq=False, repr=False)

@@ -2,6 +2,7 @@
 # This file has been @generated
 # sources: google/protobuf/any.proto, google/protobuf/duration.proto, google/protobuf/struct.proto, google/protobuf/timestamp.proto, google/protobuf/wrappers.proto
 
+import typing
 from dataclasses import dataclass
 
 import betterproto2
@@ -120,3 +121,9 @@ class Value(_pb.WellKnownBase, name="google.protobuf.Value", pool=default_messag
     bool_value: "bool | None" = _pb.field(4, "bool", optional=True, group="kind")
     struct_value: "Struct | None" = _pb.field(5, "message", optional=True, group="kind")
     list_value: "ListValue | None" = _pb.field(6, "message", optional=True, group="kind")
+
+    if typing.TYPE_CHECKING:
+
+        def WhichOneof(self, oneof: typing.Literal["kind"], /) -> typing.Literal[
+            "null_value", "number_value", "string_value", "bool_value", "struct_value", "list_value"
+        ] | None: ...
