@@ -62,7 +62,7 @@ def test_packing_what_is_no_message_names_its_class(any_class):
 @pytest.mark.once
 @pytest.mark.anyio
 async def test_protobuf_py_messages_work_in_calls_json_and_any(any_class):
-    from protobuf.wkt.descriptor_pb import DescriptorProto
+    from protobuf.wkt.google.protobuf.descriptor_pb import DescriptorProto
 
     async def echo(stream):
         await stream.send_message(await stream.recv_message())
