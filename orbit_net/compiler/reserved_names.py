@@ -34,7 +34,7 @@ METHODS: Final = (
 )
 """What a stub or a service base has whatever its rpcs are called."""
 
-FIELDS: Final = _attributes(_Message()) | {"betterproto2"}
+FIELDS: Final = _attributes(_Message()) | {"WhichOneof", "betterproto2"}
 """What a message has whatever its fields are called, and the module that the text of its class refers to."""
 
 ENUM_ATTRIBUTES: Final = frozenset({*dir(int), *vars(betterproto2.Enum), "is_integer", "name", "value"})

@@ -416,10 +416,11 @@ def test_invalid_backoff_policy_is_rejected_by_name_and_value(settings, named):
 
 
 async def test_lookup_that_raises_fails_the_call_with_unavailable(monkeypatch):
-    async def broken(*_, **__):
+    def broken(*_, **__):
         raise RuntimeError("cannot schedule new futures")
 
     monkeypatch.setattr(anyio, "getaddrinfo", broken)
+    monkeypatch.setattr("socket.getaddrinfo", broken)
     channel = await Channel("localhost:1", codec=RawCodec(), proxy=None).open()
     with anyio.fail_after(HANG), pytest.raises(RpcError, match="cannot schedule new futures") as raised:
         await EchoStub(channel).unary(b"")

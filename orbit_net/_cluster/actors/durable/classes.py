@@ -262,8 +262,13 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
         def from_json(value: Any, **options: bool) -> Any:
             return google.ParseDict(value, kind(), **options)
 
+    def fields_to_json(fields: dict[str, Any]) -> Any:
+        message = kind()
+        vars(message).update(fields)  # the constructor would drop a second member of a oneof
+        return to_json(message)
+
     write = checked(kind.__name__, (kind,), to_json)
-    write_fields = checked(kind.__name__, (dict,), lambda fields: to_json(kind(**fields)))
+    write_fields = checked(kind.__name__, (dict,), fields_to_json)
     read = checked(kind.__name__, values, from_json, None)
     read_known = checked(kind.__name__, values, partial(from_json, ignore_unknown_fields=True), None)
 
