@@ -116,7 +116,10 @@ class Hooks:
     async def received(self, message: Any) -> Any:
         """Pass an incoming message through the interceptors' ``on_receive`` callbacks, and return the result."""
         for hook in reversed(self.receiving):
-            message = await hook(message)
+            given, message = message, await hook(message)
+            if message is None and given is not None:  # the application would take it for the end of the stream
+                name = getattr(hook, "__qualname__", type(hook).__name__)
+                raise TypeError(f"the on_receive hook {name} returned None; it must return the message")
         return message
 
     def ended(self, status: Status, text: str | None) -> None:

@@ -488,3 +488,14 @@ async def test_without_interceptors_there_is_no_chain():
             assert await call.recv_message() == b"x"
             assert not call._hooks.sees_messages
             assert call._interception is None
+
+
+async def test_receive_hook_that_returns_none_raises_instead_of_ending_the_stream():
+    async def forgetful(message):
+        pass
+
+    async with in_memory() as (_, channel, _), channel.request(CHAT, Cardinality.STREAM_STREAM, bytes, bytes) as call:
+        call.on_receive(forgetful)
+        await call.send_message(b"x", end=True)
+        with pytest.raises(TypeError, match="forgetful"):
+            await call.recv_message()
