@@ -430,7 +430,8 @@ class AnyBase(Message):
         urls, kind = (message_pool or cls.__proto_pool__).type_to_url, type(message)
         name = getattr(kind, "__proto_name__", None) or foreign_name(kind)
         if name is None and kind not in urls:
-            raise EncodeError(f"cannot pack a {kind.__name__}: it is not a message with a known protobuf name")
+            what = f"the class {message.__name__}" if isinstance(message, type) else f"a {kind.__name__}"
+            raise EncodeError(f"cannot pack {what}: it is not a message with a known protobuf name")
         packed = cls()
         packed.type_url = urls.get(kind, f"{URL_PREFIX}{name}")
         # Classes generated earlier have betterproto2's `bytes`, which changes some values.

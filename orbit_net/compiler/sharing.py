@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from .inputs import Inputs
     from .parameters import Parameters
 
-__all__ = ["generate_into", "orphans"]
+__all__ = ["generate_into", "obsolete_stubs", "orphans", "removed_types"]
 
 _USED_BUILTINS: Final = {"DeprecationWarning", "bool", "bytes", "dict", "float", "int", "list", "str", "super"}
 _CLASS: Final = re.compile(r"^class (\w+)\(", re.MULTILINE)
@@ -59,6 +59,30 @@ def orphans(files: Mapping[str, str], inputs: Inputs, directory: Path) -> list[s
     alive = {path for path, names in stale.items() if existing.intersection(names)}
     packages = {str(folder / "__init__.py") for path in alive for folder in PurePosixPath(path).parents}
     return [path for path, names in stale.items() if path not in (alive if names else packages)]
+
+
+def obsolete_stubs(files: Mapping[str, str], inputs: Inputs, directory: Path, module: str) -> list[str]:
+    """Return the stub modules of this run's packages whose protos it has read, and which define no service any more."""
+    paths = [
+        f"{package.removesuffix('__init__.py')}{module}{suffix}.py"
+        for package in files
+        if package.endswith("__init__.py") and sources_of(files[package])
+        for suffix in ("", "_descriptors", "_sync")
+    ]
+    sources = {path: sources_of(generated_text(directory / path)) for path in paths if path not in files}
+    return [path for path, names in sources.items() if names and set(names) <= set(inputs.names)]
+
+
+def removed_types(files: Mapping[str, str], directory: Path) -> Iterator[tuple[str, list[str]]]:
+    """Yield each module that ``files`` would replace, with the messages and enums that it would lose.
+
+    Either their proto was edited, or another run had a different file of the same name.
+    """
+    for path, new in files.items():
+        if (old := generated_text(directory / path)) and old != new and set(sources_of(old)) <= set(sources_of(new)):
+            before, after = ({proto for _, proto in _TYPE.findall(text)} for text in (old, new))
+            if before - after:
+                yield path, sorted(before - after)
 
 
 class _Folder:

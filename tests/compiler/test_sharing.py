@@ -99,3 +99,20 @@ def test_plugin_that_knows_the_folder_shares_it_and_overwrites_nothing_handwritt
     assert here.output() == here.output("together")
     here.add({"out/a/__init__.py": "x = 1"})
     assert "overwritten" in _plugin("a.proto", "messages,out=out")
+
+
+def test_gen_removes_stubs_without_a_service_and_names_the_messages_that_it_drops(here):
+    here.add({"one/a.proto": "package a; message A {} message B {} service S {}"})
+    assert here.gen("one") == 0
+    here.add({"one/a.proto": "package a; message A {} message B {}"})
+    assert here.gen("--check", "one") == 1
+    here.add({"two/a.proto": "package a; message A {}"})
+    assert here.gen("two") == 0
+    assert "without a.B" in here.errors
+    assert not list(Path().rglob("services*.py"))
+
+
+def test_gen_warns_if_the_output_folder_hides_a_standard_module(here):
+    here.add({"one/a.proto": "package a;"})
+    assert here.gen("--out=wave", "one") == 0
+    assert "'wave'" in here.errors

@@ -11,7 +11,8 @@ A command's module defines one of the following, and needs the extra ``cli`` unl
     for :mod:`argparse`, which needs no extra and loads ten times faster.
 """
 
-from collections.abc import Container, Sequence
+import re
+from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -63,6 +64,7 @@ COMMANDS: Final = {
 _SWITCHES: Final = frozenset(
     {"plaintext", "insecure", "unix", "expand-headers", "emit-defaults", "allow-unknown-fields", "msg-template"}
     | {"v", "verbose", "json", "watch"}
+    | {"vv", "format-error", "use-reflection"}  # only grpcurl has these: the command reports them
 )
 """The options without a value that may precede the command."""
 
@@ -85,8 +87,18 @@ def command_first(arguments: Sequence[str]) -> Sequence[str]:
     return ["call", *arguments] if is_call else arguments
 
 
-def with_double_dashes(arguments: Sequence[str], options: Container[str]) -> list[str]:
+def with_double_dashes(arguments: Sequence[str], options: Collection[str]) -> list[str]:
     """Replace grpcurl's spelling of long options, such as ``-plaintext``."""
     end = arguments.index("--") if "--" in arguments else len(arguments)
-    words = [f"-{word}" if f"-{word.partition('=')[0]}" in options else word for word in arguments[:end]]
+    words: list[str] = []
+    for word in arguments[:end]:
+        name, _, value = word.partition("=")
+        is_switch = name.startswith("-") and name.lstrip("-") in _SWITCHES
+        if is_switch and value == "false":
+            continue
+        # An unknown one too, so that the error names it and not its first letter. It may be an option's value, though.
+        is_value = bool(words) and words[-1] in options and words[-1].lstrip("-") not in _SWITCHES
+        is_unknown = not is_value and re.fullmatch(r"-[a-z][a-z-]+", name) and name[:2] not in (*options, "-h")
+        dash = "-" if f"-{name}" in options or is_unknown else ""
+        words.append(dash + (name if is_switch and value == "true" else word))
     return [*words, *arguments[end:]]

@@ -122,11 +122,16 @@ def run(options: argparse.Namespace) -> int:
     if options.style == "native" and not options.on_path and (not name.isidentifier() or keyword.iskeyword(name)):
         text = f"Python cannot import a package called {name!r}; choose another --out, or add --on-path"
         return _report([f"orbit-net gen: {text}"])
+    is_top_package = options.style == "native" and not (
+        options.on_path or (options.out.parent / "__init__.py").exists()
+    )
+    if is_top_package and name in sys.stdlib_module_names:
+        _report([f"warning: a top-level package {name!r} hides Python's module of that name; choose another --out"])
     try:
         inputs = _inputs(options)
         files, renames = _generate(inputs, options)
         document = _new_document(inputs, options)
-        status = _check(files, options) if options.check else _write(files, inputs, options)
+        status = _check(files, inputs, options) if options.check else _write(files, inputs, options)
         if not options.check:
             _report(f"note: {line}" for line in sorted(renames))
         return status if document is None else _write_document(document, options)
@@ -188,11 +193,13 @@ def _write_document(text: str, options: argparse.Namespace) -> int:
     return 0
 
 
-def _check(files: Mapping[str, str], options: argparse.Namespace) -> int:
+def _check(files: Mapping[str, str], inputs: Inputs, options: argparse.Namespace) -> int:
     from orbit_net.compiler import changed_files  # noqa: PLC0415
     from orbit_net.compiler.marker import PLAIN_PACKAGE  # noqa: PLC0415
+    from orbit_net.compiler.sharing import obsolete_stubs  # noqa: PLC0415
 
-    changed = changed_files(files, options.out, prune=options.prune)
+    obsolete = obsolete_stubs(files, inputs, options.out, options.module)
+    changed = sorted({*changed_files(files, options.out, prune=options.prune), *obsolete})
     # A package imports without an empty __init__.py, and the plugin writes none unless it can see the folder.
     changed = [name for name in changed if files.get(name) != PLAIN_PACKAGE or (options.out / name).exists()]
     return _report(f"{options.out / name}: {_state(options.out / name, name in files)}" for name in changed)
@@ -206,11 +213,17 @@ def _state(path: Path, is_wanted: bool) -> str:
 
 def _write(files: Mapping[str, str], inputs: Inputs, options: argparse.Namespace) -> int:
     from orbit_net.compiler import files_losing_messages, write  # noqa: PLC0415
-    from orbit_net.compiler.sharing import orphans  # noqa: PLC0415
+    from orbit_net.compiler.sharing import obsolete_stubs, orphans, removed_types  # noqa: PLC0415
 
     lost = files_losing_messages(files, options.out)
+    removed = list(removed_types(files, options.out))
     for name in write(files, options.out, prune=options.prune):
         print(printable(str(options.out / name)))
+    for name in obsolete_stubs(files, inputs, options.out, options.module):
+        (options.out / name).unlink()
+        _report([f"{options.out / name}: removed, because its protos have no service now"])
+    for name, types in removed:
+        _report([f"{options.out / name}: now without {', '.join(types)}, which this run's protos do not declare"])
     for name, protos in lost.items():
         _report([f"{options.out / name}: now without {', '.join(protos)}, which this run was not given"])
     for name in orphans(files, inputs, options.out):

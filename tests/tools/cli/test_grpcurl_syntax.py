@@ -45,3 +45,9 @@ def test_unix_option_takes_the_target_as_a_socket_path(tmp_path, monkeypatch, ca
         server.listen("unix:health.sock")
         assert main(["-plaintext", "-unix", "health.sock", "health"]) == 0
     assert "SERVING" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("option", ["-format-error", "-user-agent=a", "-vv"])
+def test_unsupported_grpcurl_option_is_named_in_the_error(foreign, capsys, option):
+    assert main(["-plaintext=true", "-insecure=false", option, foreign, "list"]) == 2
+    assert option.partition("=")[0] in capsys.readouterr().err
