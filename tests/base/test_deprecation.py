@@ -23,7 +23,7 @@ class Pen:
         return f"{text} in {self.color}"
 
 
-def test_current_names_do_not_warn():
+def test_replacements_of_deprecated_names_emit_no_warning():
     """Warnings are errors in this suite."""
     assert Pen(color="red").write(text="hi") == "hi in red"
 
@@ -37,7 +37,7 @@ def test_current_names_do_not_warn():
         (lambda: Pen("red").colour, "red", "Pen.colour is deprecated; use color"),
     ],
 )
-def test_old_name_works_and_warns_at_the_callers_line(use, expected, message):
+def test_deprecated_name_works_and_warns_at_the_callers_line(use, expected, message):
     """The warning names the replacement."""
     with pytest.warns(DeprecationWarning, match="is deprecated") as caught:
         assert use() == expected
@@ -46,7 +46,7 @@ def test_old_name_works_and_warns_at_the_callers_line(use, expected, message):
     ]
 
 
-def test_assignment_to_an_old_member_reaches_the_current_one():
+def test_assigning_a_deprecated_attribute_sets_its_replacement():
     """The path may lead into another object."""
     pen = Pen("red", SimpleNamespace(width=1))
     with pytest.warns(DeprecationWarning, match="Pen.width is deprecated; use the tip's width"):
@@ -54,7 +54,7 @@ def test_assignment_to_an_old_member_reaches_the_current_one():
     assert pen.tip.width == 2
 
 
-def test_old_module_level_name_is_imported_with_a_warning(monkeypatch):
+def test_deprecated_module_level_name_is_imported_with_a_warning(monkeypatch):
     """Other names go to the fallback, or fail as in any module."""
     package = ModuleType("stationery")
     package.__path__ = []

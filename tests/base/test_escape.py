@@ -47,11 +47,11 @@ def test_every_control_character_is_escaped_and_every_printable_one_is_kept():
         r"a \n b \x1b",
     ],
 )
-def test_text_in_any_script_is_not_escaped(text):
+def test_log_escaping_leaves_printable_text_of_any_language_unchanged(text):
     assert printable(text) == text
 
 
-def test_escaping_is_idempotent():
+def test_control_character_escaping_is_idempotent():
     assert printable(EVIL) == HARMLESS
     assert printable(HARMLESS) is HARMLESS
     assert printable(EVIL, "\r\n").startswith("a\r\nERROR forged\\x1b")

@@ -138,7 +138,7 @@ def test_log_filter_passes_an_unformattable_record_to_the_handler():
 
 
 @pytest.mark.slow
-def test_every_logger_has_the_filter():
+def test_every_library_logger_has_the_sanitizing_log_filter():
     """Filters are not inherited, so each name that the package logs to is among those that have one."""
     used = {
         ast.literal_eval(node.args[0])

@@ -62,7 +62,9 @@ def test_world_readable_data_directory_warns_once_and_keeps_its_mode(tmp_path, c
 
 @pytest.mark.parametrize("directory", [False, True])
 @pytest.mark.parametrize("owner", [0, 1_000])
-def test_group_or_world_access_warns_except_group_access_to_roots_files(monkeypatch, caplog, directory, owner):
+def test_group_or_world_access_to_a_private_file_warns_except_group_access_if_root_owns_it(
+    monkeypatch, caplog, directory, owner
+):
     """Services are commonly given a key through the group of a file that root owns."""
     kind = stat.S_IFDIR if directory else stat.S_IFREG
     for mode in range(0o1000):

@@ -56,7 +56,7 @@ def test_asyncio_private_api_can_swap_the_running_loop_and_task():
 
 
 @relies_on("_callbacks")
-def test_resume_now_runs_the_awaiting_task_before_the_next_callback():
+def test_eager_future_completion_runs_the_awaiting_task_before_the_next_loop_callback():
     """_base/aio/backend.py: resumes the task that awaits a future from a callback, without another iteration."""
     from orbit_net._base.aio.backend import resume_now
 
@@ -74,7 +74,7 @@ def test_resume_now_runs_the_awaiting_task_before_the_next_callback():
 
 
 @relies_on("_limbo")
-def test_thread_can_detect_that_it_is_still_starting():
+def test_thread_can_detect_that_thread_start_has_not_returned_yet():
     """_rpc/sync/threads.py: a finalizer can find out that its thread's starter is still waiting."""
     from orbit_net._rpc.sync.threads import is_starting
 
@@ -260,7 +260,7 @@ def test_prometheus_value_classes_expose_the_multiprocess_flag():
 
 @pytest.mark.once
 @pytest.mark.slow
-def test_every_private_name_used_from_another_library_has_a_probe():
+def test_every_private_name_used_from_another_library_has_a_test():
     used, defined = set(), {"_replace", "_asdict", "_fields", "_make"}  # the public API of named tuples
     defined |= {"_SubParsersAction", "_Decompress"}  # only in annotations, which mypy checks
     root = Path(orbit_net.__file__).parent

@@ -25,7 +25,7 @@ class Saver(Wallet):
 
 
 @pytest.mark.anyio
-async def test_format_1_keeps_state_keys_reminders_and_deletions(actor_cluster, monkeypatch):
+async def test_actor_records_in_format_version_1_load_with_state_reminders_and_deletions(actor_cluster, monkeypatch):
     store, records = MemoryStore(), [json.loads(line) for line in RECORDS.read_text("utf-8").splitlines()]
     store.apply([Write(one["actor"], 0, 0, one["data"].encode(), one["due"]) for one in records])
     with monkeypatch.context() as patch:
@@ -65,7 +65,7 @@ class Ledger(Actor[Book]):
 
 
 @pytest.mark.anyio
-async def test_format_2_keeps_tags_and_archived_keys(actor_cluster, monkeypatch):
+async def test_actor_records_in_format_version_2_load_with_type_tags_and_idempotency_keys(actor_cluster, monkeypatch):
     lines = RECORDS.with_name("actor-records-2.jsonl").read_text("utf-8").splitlines()
     store, records = MemoryStore(), [json.loads(line) for line in lines]
     assert json.loads(records[0]["data"])["format"] == 2

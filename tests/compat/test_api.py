@@ -35,19 +35,19 @@ def write_lines(path, lines):
     path.write_text("".join(f"{line}\n" for line in sorted(lines)), "utf-8")
 
 
-def test_every_release_has_an_api_list():
+def test_every_release_has_a_recorded_public_api_baseline():
     assert {"api-18dab76.txt", "api-3c412de.txt", "api-0.2.0.txt"} <= {path.name for path in LISTS if read_lines(path)}
 
 
 @pytest.mark.parametrize("path", LISTS, ids=lambda path: path.stem)
-def test_listed_api_still_works(path):
+def test_public_api_recorded_for_each_release_is_still_compatible(path):
     internal = path.with_name(path.name.replace("api-", "internal-"))
     exemptions = {line.partition("#")[0].strip() for line in read_lines(internal)} if internal.exists() else set()
     problems = apply_exemptions(find_breaks(read_lines(path)), exemptions - {""})
     assert not problems, "\n".join([f"{path.name} no longer holds (see docs/reference/compatibility.md):", *problems])
 
 
-def test_every_new_public_name_is_in_an_api_list(current, request):
+def test_every_new_public_name_is_in_a_recorded_api_baseline(current, request):
     added = current.difference(*map(read_lines, LISTS))
     if request.config.getoption("record"):
         write_lines(UNRELEASED, added.union(read_lines(UNRELEASED) if UNRELEASED.exists() else ()))
@@ -55,13 +55,13 @@ def test_every_new_public_name_is_in_an_api_list(current, request):
         assert not added, "\n".join([f"These would be public for ever. If you mean that, run {RECORD}", *sorted(added)])
 
 
-def test_defaults_are_as_recorded(current, request):
+def test_public_api_default_values_match_the_recorded_baseline(current, request):
     defaults = sorted(default_lines(current))
     if request.config.getoption("record"):
         write_lines(DEFAULTS, defaults)
     assert defaults == read_lines(DEFAULTS), f"A default has changed. If you mean that, run {RECORD}"
 
 
-def test_reference_shows_every_module_with_public_names():
+def test_api_reference_shows_every_module_with_public_names():
     text = "\n".join(pages().values())
     assert [module for module, names in public().items() if names and f"`{module}`" not in text] == []

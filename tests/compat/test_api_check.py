@@ -23,23 +23,23 @@ def breaks_of(prefix):
     return find_breaks(lines)
 
 
-def test_removed_class_is_reported_once(monkeypatch):
+def test_removed_class_is_reported_as_one_api_break(monkeypatch):
     monkeypatch.delattr(client, "BackoffPolicy")
     monkeypatch.delattr(client, "__getattr__")  # it would load the name again
     assert breaks_of("orbit_net.client:BackoffPolicy") == [("orbit_net.client:BackoffPolicy", "is gone")]
 
 
-def test_removed_method_is_reported(monkeypatch):
+def test_removed_method_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.delattr(client.BackoffPolicy, "delay")
     assert breaks_of("orbit_net.client:BackoffPolicy") == [("orbit_net.client:BackoffPolicy.delay", "is gone")]
 
 
-def test_removed_module_is_reported_once():
+def test_removed_module_is_reported_as_one_api_break():
     [(subject, problem)] = find_breaks(["module\torbit_net.removed", "name\torbit_net.removed:Thing\tclass"])
     assert (subject, problem.startswith("is gone")) == ("orbit_net.removed", True)
 
 
-def test_name_dropped_from_all_is_reported(monkeypatch):
+def test_name_dropped_from_all_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.setattr(net, "__all__", [name for name in net.__all__ if name != "parse_target"])
     assert breaks_of("orbit_net.net:parse_target") == [("orbit_net.net:parse_target", "is no longer in __all__")]
 
@@ -52,14 +52,14 @@ def test_api_check_accepts_deprecated_aliases(monkeypatch):
     assert breaks_of("orbit_net.client:BackoffPolicy") == []
 
 
-def test_removed_keyword_is_reported(monkeypatch):
+def test_removed_keyword_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.setattr(client.BackoffPolicy, "delay", lambda self, failures: 0.0)
     assert breaks_of("orbit_net.client:BackoffPolicy") == [
         ("orbit_net.client:BackoffPolicy.delay", "changed from (failures, random) to (failures)")
     ]
 
 
-def test_method_that_becomes_async_is_reported(monkeypatch):
+def test_method_that_becomes_async_is_reported_as_an_api_break(monkeypatch):
     async def delay(self, failures, random):
         return 0.0
 
@@ -89,30 +89,30 @@ def test_method_that_becomes_async_is_reported(monkeypatch):
         ("(a, *, b)", lambda a, b=0: 0, True),
     ],
 )
-def test_changed_signature_passes_only_if_old_calls_fit(monkeypatch, old, new, compatible):
+def test_api_check_accepts_a_changed_signature_only_if_old_calls_still_work(monkeypatch, old, new, compatible):
     monkeypatch.setattr(net, "lookup", new)
     assert (find_breaks([f"call\torbit_net.net:lookup\t{old}"]) == []) is compatible
 
 
-def test_lost_exception_base_is_reported(monkeypatch):
+def test_lost_exception_base_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.setattr(errors, "ConfigurationError", type("ConfigurationError", (errors.OrbitError,), {}))
     expected = ("orbit_net.errors:ConfigurationError", "is no longer a subclass of builtins:ValueError")
     assert expected in breaks_of("orbit_net.errors:ConfigurationError")
 
 
-def test_reexport_that_becomes_another_class_is_reported(monkeypatch):
+def test_reexport_that_becomes_another_class_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.setattr(orbit_rs, "NodeId", type("NodeId", (orbit_rs.NodeId,), {}))
     assert breaks_of("orbit_net.orbit_rs:NodeId") == [
         ("orbit_net.orbit_rs:NodeId", "is no longer the same class as orbit_net.model:NodeId")
     ]
 
 
-def test_removed_command_is_reported(monkeypatch):
+def test_removed_command_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.delitem(COMMANDS, "top")
     assert breaks_of("orbit-net top") == [("orbit-net top", "is gone")]
 
 
-def test_removed_argparse_flag_is_reported(monkeypatch):
+def test_removed_argparse_flag_is_reported_as_an_api_break(monkeypatch):
     add_argument = argparse.ArgumentParser.add_argument
 
     def add_all_but_prune(parser, *flags, **options):
@@ -131,12 +131,12 @@ def test_click_flag_may_be_hidden_but_not_removed(monkeypatch):
     assert breaks_of("orbit-net serve") == [("orbit-net serve", "--loop is gone")]
 
 
-def test_removed_config_key_is_reported(monkeypatch):
+def test_removed_config_key_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.setattr(sources, "KEYS", {name: key for name, key in keys.KEYS.items() if name != "raft.tick"})
     assert breaks_of("raft.tick") == [("raft.tick", "is gone")]
 
 
-def test_removed_environment_variable_is_reported(monkeypatch):
+def test_removed_environment_variable_is_reported_as_an_api_break(monkeypatch):
     monkeypatch.delitem(sources._VARIABLES, "ORBIT_NET_RAFT_TICK")
     assert breaks_of("raft.tick") == [("raft.tick", "is no longer set by ORBIT_NET_RAFT_TICK")]
 
@@ -150,7 +150,7 @@ def test_new_public_method_adds_lines_to_the_api_list(monkeypatch):
     }
 
 
-def test_exemption_covers_only_its_subject_and_fails_when_stale():
+def test_api_break_exemption_covers_only_its_symbol_and_fails_when_stale():
     breaks = [("m:A", "changed"), ("m:A.b", "is gone")]
     assert apply_exemptions(breaks, {"m:A", "m:Restored"}) == [
         "m:A.b is gone",

@@ -42,7 +42,7 @@ def test_every_deep_import_of_a_public_name_works_and_warns():
         assert found is getattr(import_module(current), name), (old, name)
 
 
-def test_the_warning_names_the_replacement_and_points_at_the_import():
+def test_deprecated_import_warns_at_the_import_line_and_names_the_replacement():
     with pytest.warns(DeprecationWarning, match=r"use orbit_net\.client\.Channel$") as caught:
         from orbit_net.client.channel import Channel
     assert Channel is orbit_net.client.Channel
@@ -55,12 +55,12 @@ def test_documented_names_of_moved_private_modules_still_import():
     assert (Keepalive.__name__, KeepaliveAction.__name__) == ("Keepalive", "KeepaliveAction")
 
 
-def test_an_old_module_does_not_replace_the_function_of_the_same_name():
+def test_importing_a_deprecated_module_does_not_shadow_the_function_of_the_same_name():
     import_module("orbit_net.messaging.current_invocation")
     assert callable(orbit_net.messaging.current_invocation)
 
 
-def test_unknown_modules_and_names_are_import_errors():
+def test_misspelt_deprecated_import_path_raises_import_error():
     with pytest.raises(ModuleNotFoundError, match=r"orbit_net\.client\.chanel"):
         import_module("orbit_net.client.chanel")
     with pytest.raises(ImportError, match="Chanel"):
@@ -94,7 +94,7 @@ def test_pickles_of_an_earlier_release_load():
             assert b"orbit_net._" not in pickle.dumps(loaded), expression
 
 
-def test_public_values_and_errors_show_a_public_module():
+def test_public_value_and_error_classes_report_a_public_module_as_their_module():
     modules = public()
     wrong = []
     for module, names in modules.items():
@@ -129,7 +129,7 @@ def test_annotations_of_public_classes_can_be_evaluated():
     assert typing.get_type_hints(orbit_net.client.BackoffPolicy)["jitter"] is float
 
 
-def test_aliased_classes_show_their_standard_name():
+def test_class_imported_by_its_old_alias_has_the_documented_standard_name():
     page = (HERE.parents[1] / "docs" / "reference" / "compatibility.md").read_text("utf-8")
     table = page.partition("| Standard name | Original name |")[2].partition("\n\n")[0]
     rows = [[re.findall(r"`([\w.]+)`", cell) for cell in line.split("|")[1:4]] for line in table.splitlines()[3:]]

@@ -107,7 +107,7 @@ def deprecated(match="is deprecated; use "):
 
 
 @pytest.mark.parametrize(("kind", "first", "second"), [(StringKey, "a", "b"), (Int32Key, 1, 2), (Int64Key, 1, 2)])
-def test_key_value_is_a_keyword_an_attribute_and_a_pattern(kind, first, second):
+def test_deprecated_actor_key_value_field_works_as_keyword_attribute_and_match_pattern(kind, first, second):
     """It is validated as ``key`` is."""
     with deprecated():
         assert kind(value=first) == kind(key=first) == kind(first)
@@ -120,7 +120,7 @@ def test_key_value_is_a_keyword_an_attribute_and_a_pattern(kind, first, second):
             kind(value=None)
 
 
-def test_key_rejects_missing_and_unknown_arguments():
+def test_actor_key_constructor_rejects_missing_and_unknown_arguments():
     """Accepting the old keyword does not hide mistakes."""
     with pytest.raises(TypeError, match="missing 1 required argument: 'key'"):
         StringKey()
@@ -132,7 +132,7 @@ def test_key_rejects_missing_and_unknown_arguments():
 
 
 @pytest.mark.parametrize(("name", "value"), OPTIONS.items())
-def test_stub_option_is_an_assignable_attribute(name, value):
+def test_assigning_a_deprecated_stub_option_attribute_affects_later_calls(name, value):
     """An assignment reaches later calls and ``having()``, and not a copy made before."""
 
     class Recorder:
@@ -160,7 +160,7 @@ def test_stub_options_do_not_rename_generated_methods():
     assert Generated(Channel("localhost:1"), metadata={"a": "b"}).metadata() == "reply"
 
 
-async def test_assigned_metadata_returns_through_set_trailing_metadata():
+async def test_deprecated_stub_metadata_and_trailing_metadata_setters_still_take_effect():
     """Both old spellings take effect on the wire."""
 
     class Mirror(Echo):
@@ -193,7 +193,7 @@ async def test_assigned_metadata_returns_through_set_trailing_metadata():
         (lambda: RaftConsensus(NODE, [NODE]), "answers", "replies"),
     ],
 )
-def test_renamed_attribute_reads_and_assigns_the_current_one(make, old, current):
+def test_deprecated_attribute_name_reads_and_assigns_its_replacement(make, old, current):
     """The warning names the current attribute."""
     owner, value = make(), object()
     with deprecated(f"{old} is deprecated; use {current}"):
@@ -202,7 +202,7 @@ def test_renamed_attribute_reads_and_assigns_the_current_one(make, old, current)
     assert getattr(owner, current) is value
 
 
-def test_deprecated_channel_line_and_subchannel_ways_still_work():
+def test_deprecated_channel_and_subchannel_attribute_names_still_work():
     """The first is the example of the old page on balancing."""
     ways = object()
     with deprecated():
@@ -234,7 +234,7 @@ async def test_channel_dispatch_methods_reach_grpclib_listeners():
 
 
 @pytest.mark.parametrize("make", [lambda **more: Channel("localhost:1", **more), lambda **more: Server([], **more)])
-def test_chain_is_none_without_interceptors(make):
+def test_deprecated_interceptor_chain_attribute_is_none_without_interceptors(make):
     """With interceptors it is their composition."""
 
     async def interceptor(call, proceed):
@@ -273,7 +273,7 @@ async def test_assigned_codec_and_service_config_apply_to_later_calls():
         ("tls", TlsConfig()),
     ],
 )
-def test_pool_argument_is_an_assignable_attribute(name, value):
+def test_deprecated_connection_pool_attributes_can_still_be_read_and_assigned(name, value):
     """The attribute has what the constructor was given."""
     pool = ConnectionPool()
     with deprecated():
@@ -294,7 +294,7 @@ async def test_pool_uses_assigned_attributes_for_new_endpoints():
         assert [each.breaker for each in (await pool.get_stats()).endpoints.values()] == [None]
 
 
-def test_endpoint_stats_take_five_arguments():
+def test_endpoint_stats_still_accept_the_five_arguments_of_earlier_releases():
     """They are hashable, as they were."""
     stats = EndpointStats(3, 1, 2.5, (), None)
     assert (stats.error_rate, stats.request_sizes, stats.response_sizes) == (0.0, {}, {})
@@ -348,7 +348,7 @@ class Asker:
         self.answered.set()
 
 
-async def test_actor_server_replies_through_the_deprecated_asker_keyword():
+async def test_actor_server_replies_through_the_deprecated_reply_callback_argument():
     class Account:
         def __init__(self, reference):
             pass
@@ -365,7 +365,7 @@ async def test_actor_server_replies_through_the_deprecated_asker_keyword():
     assert asker.content == InvocationValue("70")
 
 
-async def test_full_link_reports_the_error_to_a_deprecated_asker():
+async def test_full_peer_connection_reports_its_error_to_a_deprecated_reply_callback():
     link, first, second = (
         Link(NODE, NodeId("bob"), "localhost:1", settings=LinkSettings(max_pending=1, max_queued=1)),
         Asker(),
@@ -445,7 +445,7 @@ async def test_old_transaction_program_commits_across_a_restart():
     assert participants[0] == participants[ALICE] == ALICE
 
 
-async def test_creation_times_do_not_go_back_with_an_old_log(monkeypatch):
+async def test_transaction_timestamps_never_go_backwards_with_a_legacy_coordinator_log(monkeypatch):
     """Such a log has no ID, so participants order its transactions by these times."""
     with deprecated():
         async with TransactionNode(NODE, StaticNodeResolver([]), log=OldLog(MemoryLog())) as node:
@@ -467,7 +467,7 @@ def test_coordinator_core_recovers_records_and_looks_them_up():
         assert core.look(decided.transaction_id).phase is Phase.COMMITTING
 
 
-def test_deprecated_participant_core_told_is_an_alias_of_on_status():
+def test_deprecated_name_of_the_2pc_participant_status_handler_still_works():
     """Horizons by coordinator are those of its log without an ID."""
     core = ParticipantCore.__new__(ParticipantCore)
     with deprecated():
@@ -549,7 +549,7 @@ async def single_node(store, storage):
 
 
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_old_storage_and_store_subclass_survive_a_snapshot_and_a_restart(blocking):
+async def test_legacy_raft_storage_and_kv_store_subclasses_survive_a_snapshot_and_restart(blocking):
     """The subclass's own snapshot is stored as bytes, and is restored by the subclass."""
     storage, before, after = OldStorage(blocking), CountingStore(), CountingStore()
     async with single_node(before, storage) as values:
@@ -564,7 +564,7 @@ async def test_old_storage_and_store_subclass_survive_a_snapshot_and_a_restart(b
 # --- modules and the command ---------------------------------------------------------------------
 
 
-def test_moved_module_level_names_are_the_current_objects():
+def test_deprecated_module_level_names_resolve_to_the_moved_objects():
     """Names that are loaded late are still found."""
     with deprecated():
         assert orbit_net.net.is_cancelled is is_cancelled

@@ -136,7 +136,7 @@ async def assert_whole(configs, *, late):
 
 
 @pytest.mark.parametrize("store", NODES)
-async def test_store_opens_whole_after_a_crash(data, configure, store):
+async def test_state_store_left_by_a_crashed_earlier_release_opens_with_all_its_data(data, configure, store):
     await assert_whole(configure(store, data / store, dump=data / store / "dump.sql"), late=77)
 
 
@@ -144,7 +144,9 @@ async def test_store_opens_whole_after_a_crash(data, configure, store):
     ("source", "target"),
     [("sqlite", "keyspace1"), ("keyspace1", "postgres"), ("keyspace3", "sqlite"), ("postgres", "sqlite")],
 )
-async def test_backup_is_restored_to_another_store(data, configure, tmp_path, source, target):
+async def test_actor_backup_of_an_earlier_release_restores_to_another_kind_of_store(
+    data, configure, tmp_path, source, target
+):
     [config] = configure(target, tmp_path / "restored", raft=source.startswith("keyspace"))
     await anyio.to_thread.run_sync(restore, read_any_backup(data / source / "cluster.backup"), config)
     await assert_whole([config], late=0)

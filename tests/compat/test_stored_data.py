@@ -106,7 +106,7 @@ async def test_key_value_store_of_old_releases_keeps_its_values_and_accepts_writ
 
 
 @pytest.mark.slow
-async def test_a_cluster_of_18dab76_elects_a_leader_and_replicates(tmp_path):
+async def test_raft_cluster_started_from_an_old_releases_logs_elects_a_leader_and_replicates(tmp_path):
     folder = unpack("18dab76-crashed", tmp_path) / "cluster"
     stores = {NodeId(name): KeyValueStore() for name in "abc"}
     members, addresses = {}, {}
@@ -123,7 +123,7 @@ async def test_a_cluster_of_18dab76_elects_a_leader_and_replicates(tmp_path):
         await until(lambda: all(dict(store.values) == expected for store in stores.values()))
 
 
-def test_raft_segments_of_18dab76_are_read_after_a_crash(tmp_path):
+def test_raft_segments_of_an_old_release_are_read_after_a_crash(tmp_path):
     folder = unpack("18dab76-crashed", tmp_path)
     hard_state, snapshot, entries = read_raft(folder / "segments")
     assert hard_state == HardState(3, "b")
@@ -134,7 +134,7 @@ def test_raft_segments_of_18dab76_are_read_after_a_crash(tmp_path):
     assert read_raft(folder / "installed") == (HardState(2), (7, 2, Membership.of("ab"), b"installed"), ())
 
 
-def test_raft_records_of_3c412de_are_read_unchanged(tmp_path):
+def test_raft_records_of_an_old_release_are_read_unchanged(tmp_path):
     hard_state, snapshot, entries = read_raft(unpack("3c412de-checkpoints", tmp_path) / "raft")
     assert hard_state == HardState(2, "b")
     assert snapshot == (1, 1, Membership.of("ac"), b"".join(stored_logs.STATE))
@@ -144,7 +144,7 @@ def test_raft_records_of_3c412de_are_read_unchanged(tmp_path):
 # --- transactions --------------------------------------------------------------------------------
 
 
-async def test_transactions_of_18dab76_have_their_balances_and_their_vote_in_doubt(tmp_path):
+async def test_2pc_logs_of_an_old_release_load_with_their_state_and_in_doubt_vote(tmp_path):
     folder = unpack("18dab76", tmp_path) / "tx"
     for _ in range(2):
         node = TransactionNode(NODE, StaticNodeResolver([]), directory=folder)
@@ -154,7 +154,7 @@ async def test_transactions_of_18dab76_have_their_balances_and_their_vote_in_dou
             assert node.participants.in_doubt == 1
 
 
-def test_transaction_logs_of_18dab76_are_read_after_a_crash(tmp_path):
+def test_transaction_logs_of_an_old_release_are_read_after_a_crash(tmp_path):
     folder, ids = unpack("18dab76-crashed", tmp_path) / "tx", OLD_IDS
     votes = (Voted(account("-7"), ids[4], "5"), Voted(TEXT, ids[4], "4"), Voted(KEYLESS, ids[5], "6"))
     decisions = [Failed(ids[2], "refused"), Decided(ids[4], (TEXT, account("-7"))), Decided(ids[6], ACTORS)]
@@ -163,7 +163,7 @@ def test_transaction_logs_of_18dab76_are_read_after_a_crash(tmp_path):
         assert read_votes(folder) == Stored({TEXT: "1", KEYLESS: "2"}, votes, ((KEYLESS, ids[1]),), {(NODE, 0): 1_000})
 
 
-async def test_votes_of_18dab76_commit_with_a_decision_and_abort_without(tmp_path):
+async def test_2pc_votes_logged_by_an_old_release_commit_with_a_decision_and_abort_without(tmp_path):
     folder, resolver = unpack("18dab76-crashed", tmp_path) / "tx", StaticNodeResolver([])
     node = TransactionNode(NODE, resolver, directory=folder, config=RESEND, participant_config=ASK)
     node.register("Account", Balance())
@@ -174,7 +174,7 @@ async def test_votes_of_18dab76_commit_with_a_decision_and_abort_without(tmp_pat
 
 
 @pytest.mark.parametrize("release", SAME_CONTENT)
-async def test_a_stored_decision_reaches_the_participant_in_doubt(tmp_path, release):
+async def test_2pc_decision_logged_by_an_old_release_resolves_the_in_doubt_participant(tmp_path, release):
     class Account:
         def initial(self, actor):
             return {"balance": 100}
@@ -197,7 +197,7 @@ async def test_a_stored_decision_reaches_the_participant_in_doubt(tmp_path, rele
         assert balances() == [75, 125, 107]
 
 
-def test_transaction_checkpoints_of_3c412de_are_read_unchanged(tmp_path):
+def test_transaction_checkpoints_of_an_old_release_are_read_unchanged(tmp_path):
     folder = unpack("3c412de-checkpoints", tmp_path) / "tx"
     with closing(DiskLog(folder / "decisions", files=UNSYNCED)) as log:
         stored = log.load()
@@ -243,7 +243,7 @@ async def test_a_key_space_snapshot_has_its_keys_and_leases(tmp_path, release):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", SAME_CONTENT)
-async def test_a_node_starts_with_its_configuration_keys_and_accounts(tmp_path, release):
+async def test_node_starts_from_an_old_releases_data_folder_with_its_config_and_data(tmp_path, release):
     folder = unpack(release, tmp_path) / "node"
     config = NodeConfig.load(folder / "node.toml", environment={"ORBIT_NET_NODE_LISTEN": "127.0.0.1:0"})
     async with runpy.run_path(str(folder / "ledger.py"))["new_node"](config) as node:
@@ -274,7 +274,7 @@ async def test_a_key_space_snapshot_is_restored(tmp_path, release):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "backup"), [("a", None), ("new", "cluster.backup")])
-async def test_homes_and_backup_of_0_2_0_have_the_shards_of_two_nodes(tmp_path, name, backup):
+async def test_shard_map_and_backup_of_release_0_2_0_load_with_all_shards_and_state(tmp_path, name, backup):
     """The backup is of nodes a and b. The folder is that of a, after b was removed."""
     purses = [bank_node.purse(key) for key in (*"abcdefghijkl", *range(6))]
     async with bank(unpack("0.2.0", tmp_path), name, backup) as node, Channel(node.address) as channel:
@@ -286,7 +286,7 @@ async def test_homes_and_backup_of_0_2_0_have_the_shards_of_two_nodes(tmp_path, 
 # --- what is written -----------------------------------------------------------------------------
 
 
-def test_this_version_writes_the_bytes_of_the_newest_data_sets(tmp_path):
+def test_logs_and_snapshots_are_written_byte_for_byte_as_in_the_newest_golden_files(tmp_path):
     """Otherwise it has a format that no data set covers, even if it still reads the old ones."""
     stored_logs.write_logs(tmp_path / "new", UNSYNCED)
     assert contents(tmp_path / "new") == contents(unpack("3c412de-checkpoints", tmp_path / "released"))
@@ -294,7 +294,7 @@ def test_this_version_writes_the_bytes_of_the_newest_data_sets(tmp_path):
     assert b"".join(with_checksum(read_backup(backup).snapshot_pieces())) == backup.read_bytes()
 
 
-def test_this_version_writes_the_homes_and_the_backup_of_0_2_0(tmp_path):
+def test_shard_map_and_backup_are_written_byte_for_byte_as_in_release_0_2_0(tmp_path):
     folder = unpack("0.2.0", tmp_path)
     with closing(RecordStore(folder / "a")) as store:
         store.save(store.load())

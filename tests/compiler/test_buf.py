@@ -48,7 +48,7 @@ def test_one_module_of_a_workspace_imports_from_the_others(here, config):
     assert here.gen("api") == 0
 
 
-def test_module_follows_links_but_not_in_a_cycle(here):
+def test_buf_module_search_follows_symlinks_without_looping(here):
     here.add({"api/buf.yaml": "version: v2", "other/a.proto": ""})
     Path("api/linked").symlink_to("../other")
     Path("other/back").symlink_to("../api")
@@ -80,7 +80,7 @@ def test_registry_dependency_is_named_with_the_command_that_exports_it(here):
         ({"buf.yaml": V2, "api/a.proto": 'import "draft/b.proto";', "api/draft/b.proto": ""}, "draft/b.proto"),
     ],
 )
-def test_invalid_project_is_rejected_with_the_cause(here, files, cause):
+def test_invalid_buf_project_is_rejected_with_the_cause(here, files, cause):
     here.add(PROTOS | files)
     assert here.gen() == 1
     assert cause in here.errors
@@ -93,7 +93,7 @@ def test_gen_without_inputs_or_a_buf_project_is_a_usage_error(here):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("config", CONFIGS)
-def test_buf_selects_the_same_files(here, config):
+def test_codegen_selects_the_same_proto_files_as_buf_build(here, config):
     here.add(PROTOS | CONFIGS[config])
     _buf("build", "-o", "image.binpb")
     assert sorted(find_inputs(["image.binpb"], []).names) == sorted(find_inputs(["."], []).names)

@@ -44,7 +44,7 @@ def test_imports_that_a_descriptor_set_lacks_come_from_the_proto_path(here):
     assert here.gen("-Iprotos", "a.pb") == 0
 
 
-def test_built_in_files_can_be_named_as_inputs(here, imported):
+def test_codegen_accepts_bundled_google_protos_as_inputs(here, imported):
     assert here.gen("google/rpc/error_details.proto", "google/protobuf/wrappers.proto") == 0
     assert bytes(imported("google.rpc").ErrorInfo(reason="x")) == b"\n\1x"
     assert bytes(imported("google.protobuf").StringValue(value="x")) == b"\n\1x"
@@ -104,7 +104,7 @@ async def _reflect(here, services):
 
 
 @pytest.mark.anyio
-async def test_reflection_generates_the_same_as_the_sources(here):
+async def test_codegen_from_server_reflection_matches_codegen_from_proto_sources(here):
     here.add(PROTOS)
     service = load_protos("protos").a.services.SBase()
     assert await _reflect(here, [service, Reflection([service])]) == 0
@@ -113,6 +113,6 @@ async def test_reflection_generates_the_same_as_the_sources(here):
 
 @pytest.mark.anyio
 @pytest.mark.parametrize(("has_reflection", "cause"), [(False, "reflection"), (True, "no services")])
-async def test_server_that_describes_nothing_is_an_error(here, has_reflection, cause):
+async def test_codegen_from_reflection_fails_if_the_server_describes_no_services(here, has_reflection, cause):
     assert await _reflect(here, [Reflection([])] if has_reflection else []) == 1
     assert cause in here.errors

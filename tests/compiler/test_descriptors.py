@@ -91,7 +91,7 @@ def _names(*names, files):
 FILES = {"base.proto": [], "left.proto": ["base.proto"], "right.proto": ["base.proto"], "top.proto": ["left.proto"]}
 
 
-def test_a_file_comes_after_all_that_it_imports():
+def test_embedded_descriptors_list_each_proto_file_after_its_imports():
     """Imports of imports are there, once, in protoc's order; what nobody imports is not."""
     assert _names("top.proto", files=FILES) == ["base.proto", "left.proto", "top.proto"]
 
@@ -100,6 +100,6 @@ def test_shared_import_appears_once_in_the_dependency_closure():
     assert _names("right.proto", "left.proto", files=FILES) == ["base.proto", "left.proto", "right.proto"]
 
 
-def test_an_import_that_protoc_did_not_name_is_left_out():
+def test_embedded_descriptors_omit_an_import_missing_from_the_protoc_request():
     """A request to a plugin may leave out what it does not ask for."""
     assert _names("a.proto", files={"a.proto": ["missing.proto"]}) == ["a.proto"]

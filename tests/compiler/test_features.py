@@ -124,7 +124,7 @@ def test_repeated_scalars_are_packed_as_declared_and_parsed_in_both_forms(genera
             assert CODEC.decode(form, cls).r23 == [1, 1]
 
 
-def test_extensions_are_unknown_fields(generated: Generated) -> None:
+def test_protobuf_extensions_round_trip_as_unknown_fields(generated: Generated) -> None:
     """They are kept as they came."""
     cls = generated.module("defaults").M
     found = CODEC.decode(b"\xa0\x06\x07\x08\x01", cls)
@@ -186,7 +186,7 @@ def test_unsupported_edition_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("syntax", ["", "proto2", "editions"])
-def test_plugin_without_the_messages_option_accepts_only_proto3(syntax: str) -> None:
+def test_protoc_plugin_accepts_only_proto3_unless_it_also_generates_messages(syntax: str) -> None:
     """Beside betterproto2's own plugin nobody says to it what it does not know."""
     file = FileDescriptorProto(name="a.proto", syntax=syntax, edition="EDITION_2023" if syntax == "editions" else None)
     request = CodeGeneratorRequest(file_to_generate=["a.proto"], proto_file=[file])

@@ -140,7 +140,7 @@ def test_generated_modules_behave_like_those_of_grpcio_tools(project, runtime):
 
 
 @pytest.mark.slow
-def test_output_of_grpcio_tools_is_replaced_but_a_written_file_is_not(project, capsys):
+def test_codegen_overwrites_grpcio_tools_output_but_not_handwritten_files(project, capsys):
     by_grpcio_tools("out")
     assert generate() == generate("--check") == 0
     Path("out/styled_base_pb2.pyi").write_text("x: int\n")
@@ -160,7 +160,7 @@ def test_comments_stay_text_and_every_file_is_valid_python(project):
     assert documented == ["Item", "ShopStub", "ShopServicer", "Get"]
 
 
-def test_check_and_prune_concern_only_this_style_and_this_folder(project, capsys):
+def test_grpcio_style_codegen_checks_and_prunes_only_its_own_output_files(project, capsys):
     for name in ("styled/shop.proto", "styled-dir/in/x-y.proto"):
         Path("protos", name).write_text('syntax = "proto3"; package styled;')
     native = ["gen", "--out", "out", "--prune", "protos/styled_base.proto", "-Iprotos"]
@@ -192,7 +192,7 @@ def test_protos_and_services_are_loaded_from_sys_path(project, monkeypatch):
     assert getattr(grpcio.protos("styled-dir/in/x-y.proto"), "None")(a=1).SerializeToString() == b"\x08\x01"
 
 
-def test_loading_reports_a_missing_file_an_invalid_file_and_the_switch(project, monkeypatch):
+def test_grpcio_dynamic_stubs_raise_if_disabled_or_the_proto_is_missing_or_invalid(project, monkeypatch):
     monkeypatch.syspath_prepend(project / "protos")
     with pytest.raises(ModuleNotFoundError, match="styled_absent_pb2"):
         grpcio.protos("styled_absent.proto")
@@ -231,7 +231,7 @@ server.stop(None).wait()
 
 @pytest.mark.slow
 @pytest.mark.parametrize("implementation", ["grpc", "orbit_net.grpcio"])
-def test_generated_services_run_on_grpcio_and_on_the_adapter_without_it(project, implementation):
+def test_generated_services_run_on_grpcio_and_on_the_grpcio_shim_without_it(project, implementation):
     assert generate() == 0
     command = [sys.executable, "-c", CALL, implementation]
     assert subprocess.check_output(command, cwd="out", text=True, timeout=60) == f"{implementation} a\n"

@@ -92,7 +92,7 @@ def test_symlinks_within_the_output_folder_are_followed(out: Path, tmp_path: Pat
     assert (out / "real" / "x.py").read_text("utf-8") == "x"
 
 
-def test_prune_does_not_follow_symlinks_out_of_the_output_folder(out: Path) -> None:
+def test_codegen_prune_does_not_follow_symlinks_out_of_the_output_folder(out: Path) -> None:
     (out.parent / "elsewhere" / "kept.py").write_text(MARK, encoding="utf-8")
     (out.parent / "elsewhere" / "__init__.py").write_text(MARK, encoding="utf-8")
     (out / "real" / "__init__.py").write_text(MARK, encoding="utf-8")

@@ -49,11 +49,11 @@ def test_load_protos_matches_gen_and_leaves_no_files_or_import_hooks(proto):
     assert sys.meta_path == finders
 
 
-def test_loading_again_returns_the_same_package(proto):
+def test_loading_the_same_proto_twice_returns_the_same_package(proto):
     assert load_protos(["demo.proto"]) is load_protos(proto.parent)
 
 
-def test_changed_file_gives_new_classes_and_the_old_ones_keep_working(proto):
+def test_reloading_a_changed_proto_gives_new_classes_and_the_old_ones_keep_working(proto):
     old = load_protos(proto).demo.v1
     proto.write_text(PROTO.replace("string name = 1;", "string name = 1; int32 age = 3;"), encoding="utf-8")
     new = load_protos(proto).demo.v1
@@ -62,12 +62,12 @@ def test_changed_file_gives_new_classes_and_the_old_ones_keep_working(proto):
         assert pickle.loads(pickle.dumps(message)) == message
 
 
-def test_messages_without_a_package_are_attributes_of_the_result(proto):
+def test_load_protos_exposes_messages_without_a_package_at_the_top_level(proto):
     proto.write_text('syntax = "proto3"; message Top { int32 x = 1; }', encoding="utf-8")
     assert bytes(load_protos(proto).Top(x=1)) == b"\x08\x01"
 
 
-def test_invalid_file_raises_with_its_position(proto):
+def test_load_protos_reports_an_invalid_file_with_line_and_column(proto):
     proto.write_text('syntax = "proto3";\nmessage M { N n = 1; }', encoding="utf-8")
     with pytest.raises(CompileError, match=r"^demo\.proto:2:13: N is not defined$"):
         load_protos("demo.proto")

@@ -31,14 +31,14 @@ def test_generated_messages_match_the_golden_file():
     assert text == (GOLDEN / "legacy_messages.txt").read_text("utf-8")
 
 
-def test_comments_and_deprecation_reach_the_classes():
+def test_proto_comments_and_deprecation_options_appear_on_generated_classes():
     legacy = load_protos(LEGACY, LEGACY.parent).legacy
     assert inspect.getdoc(legacy.Record) == "Detached.\n\nA record.\n\nOneofs:\n    - choice: One of them."
     with pytest.warns(DeprecationWarning, match="^Old is deprecated$"):
         legacy.Old()
 
 
-def test_plugin_generates_the_same_from_descriptors(tmp_path):
+def test_protoc_plugin_generates_the_same_messages_as_the_built_in_compiler(tmp_path):
     for name, text in {**corpus(0).files, LEGACY.name: LEGACY.read_text("utf-8")}.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
     inputs = find_inputs([str(tmp_path)], [])
@@ -50,7 +50,7 @@ def test_plugin_generates_the_same_from_descriptors(tmp_path):
 
 
 @pytest.mark.slow
-def test_gen_needs_no_compiled_package(tmp_path):
+def test_codegen_runs_without_native_extension_packages(tmp_path):
     script = (
         "import sys\nsys.modules.update(dict.fromkeys(['betterproto2_compiler', 'grpc', 'grpc_tools', 'ruff']))\n"
         "from orbit_net.cli import main\nsys.exit(main(sys.argv[1:]))"

@@ -210,7 +210,7 @@ def test_comments_with_quotes_and_control_characters_generate_valid_code(gen: Ge
         ("message M {} service S { rpc Do(M) returns (M); rpc do(M) returns (M); }", {"a.S.Do": "do_"}),
     ],
 )
-def test_colliding_or_invalid_name_gets_a_fallback_that_is_printed(
+def test_codegen_renames_a_colliding_or_invalid_identifier_and_prints_the_new_name(
     here: Any, imported: Import, text: str, renamed: dict[str, str]
 ) -> None:
     here.add({"a.proto": f"package a; {text}"})
@@ -235,7 +235,7 @@ def test_colliding_or_invalid_name_gets_a_fallback_that_is_printed(
         (["a", "a.services_descriptors"], "a.services_descriptors_", "FILES"),
     ],
 )
-def test_package_that_is_unimportable_or_shadows_a_name_causes_a_fallback(
+def test_codegen_falls_back_to_another_name_if_a_package_is_unimportable_or_shadows_a_name(
     gen: Gen, imported: Import, packages: list[str], module: str, name: str
 ) -> None:
     text = "message m { int32 x = 1; }\nservice Svc { rpc Do(m) returns (m); }"

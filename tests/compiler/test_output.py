@@ -80,14 +80,14 @@ def test_output_of_a_deleted_proto_is_reported_stale_and_pruned_on_request(run: 
     assert run("--check", "--prune", packages="a") == (0, [], [])
 
 
-def test_parent_package_loses_its_messages_when_pruned(run: Run) -> None:
+def test_codegen_prune_removes_stale_messages_from_a_parent_package(run: Run) -> None:
     run(packages="b b.c")
     assert "class M(" in Path("out/b/__init__.py").read_text("utf-8")
     assert "out/b/__init__.py" in run("--prune", packages="b.c")[1]
     assert "class M(" not in Path("out/b/__init__.py").read_text("utf-8")
 
 
-def test_prune_keeps_the_nested_output_folder_of_another_run(run: Run) -> None:
+def test_codegen_prune_keeps_the_nested_output_folder_of_another_run(run: Run) -> None:
     run(packages="x", out="out/other")
     run(packages="a")
     inner = {name for name in _files() if name.startswith("out/other/")}
@@ -96,7 +96,7 @@ def test_prune_keeps_the_nested_output_folder_of_another_run(run: Run) -> None:
     assert inner <= _files()
 
 
-def test_prune_warns_when_a_package_loses_messages_of_omitted_files(run: Run) -> None:
+def test_codegen_prune_warns_when_a_package_loses_messages_of_omitted_files(run: Run) -> None:
     Path("protos/a1.proto").write_text('syntax = "proto3"; package a; message One {}', encoding="utf-8")
     Path("protos/a2.proto").write_text('syntax = "proto3"; package a; message Two {}', encoding="utf-8")
     assert main(["gen", "--out=out", "protos"]) == 0
@@ -107,7 +107,7 @@ def test_prune_warns_when_a_package_loses_messages_of_omitted_files(run: Run) ->
 
 
 @pytest.mark.parametrize("out", ["my-out", "class", "."])
-def test_unimportable_output_folder_is_rejected_without_on_path(
+def test_codegen_rejects_an_unimportable_output_folder_unless_it_is_a_sys_path_root(
     run: Run, out: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "a-repository").mkdir()

@@ -74,7 +74,7 @@ def _run(program: str, *folders: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_on_path_output_is_importable_and_shadows_no_installed_package(project: Path) -> None:
+def test_code_generated_for_a_sys_path_root_is_importable_and_shadows_no_installed_package(project: Path) -> None:
     assert main(["gen", "--on-path", "--out=lib", "protos"]) == 0
     assert sorted(path.name for path in Path("lib").iterdir()) == [
         *("deep", "google_", "greeter", "logging_", "message_pool.py")
@@ -90,7 +90,7 @@ def test_generated_package_works_after_being_moved(project: Path) -> None:
     _run(PROGRAM.format("other.", google="google", logging="logging"), project / "moved")
 
 
-def test_on_path_rejects_a_proto_without_a_package(project: Path) -> None:
+def test_codegen_for_a_sys_path_root_rejects_a_proto_without_a_package(project: Path) -> None:
     Path("protos/a.proto").write_text('syntax = "proto3"; message M {}', encoding="utf-8")
     with pytest.raises(CompileError, match=r"^protos/a\.proto: without a package, .* add a line such as 'package"):
         compile_protos(["protos"], on_path=True)

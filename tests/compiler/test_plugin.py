@@ -123,7 +123,9 @@ def test_invalid_plugin_parameter_is_rejected_with_its_value(parameter: str, err
 
 
 @pytest.mark.parametrize("file", [_file("Foo", "foo"), _file("N", package="b.class")], ids=["class", "package"])
-def test_fallback_names_of_types_need_the_messages_option(file: FileDescriptorProto) -> None:
+def test_protoc_plugin_rejects_types_that_need_renaming_unless_it_generates_messages_too(
+    file: FileDescriptorProto,
+) -> None:
     assert "option messages" in _generate(file).error
     assert not _generate(file, parameter="messages").error
 

@@ -34,7 +34,7 @@ def test_generated_services_match_the_golden_file(generated: dict[str, str]) -> 
     assert text == GOLDEN.read_text(encoding="utf-8")
 
 
-def test_package_without_services_has_messages_only(generated: dict[str, str]) -> None:
+def test_proto_package_without_services_generates_no_services_module(generated: dict[str, str]) -> None:
     """A package gets a module of stubs only if it has services."""
     assert "acme/common/__init__.py" in generated
     assert "acme/common/services.py" not in generated
@@ -71,7 +71,7 @@ def test_service_mapping_has_each_route_with_its_cardinality_and_types(
     }
 
 
-def test_clashing_names_reach_the_right_messages(
+def test_generated_service_uses_the_right_message_classes_despite_name_clashes(
     services: ModuleType, shop: ModuleType, load: Callable[[str], ModuleType]
 ) -> None:
     """Messages called like our own imports, like the module's classes, or like each other are told apart."""

@@ -17,7 +17,7 @@ def _uses(package, kind):
     return f'package {package}; import "google/protobuf/{kind.lower()}.proto"; {message}'
 
 
-def test_second_run_keeps_the_well_known_types_and_the_pool_of_the_first(here, imported):
+def test_second_codegen_run_keeps_the_well_known_types_and_type_registry_of_the_first(here, imported):
     here.add({"one/api.proto": _uses("first", "Empty"), "two/api.proto": _uses("second", "Any")})
     assert here.gen("one") == here.gen("two") == here.gen("--check", "one") == here.gen("--check", "two") == 0
     first = imported("first").M.parse(b"\n\0")
@@ -42,7 +42,7 @@ PAIRS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--on-path"]])
 @pytest.mark.parametrize("pair", PAIRS)
-def test_two_runs_in_any_order_write_what_one_run_writes(here, pair, options):
+def test_two_codegen_runs_in_any_order_write_what_one_run_writes(here, pair, options):
     names = ["a.proto", "b.proto"]
     here.add(dict(zip(names, PAIRS[pair], strict=True)))
     here.add({"order.proto": "package shop; message Order {\n// Doc.\n//\n// More.\nenum Status { OPEN = 0; } }"})
@@ -57,7 +57,7 @@ def test_two_runs_in_any_order_write_what_one_run_writes(here, pair, options):
         assert [here.gen("--check", *options, name) for name in names] == [0, 0]
 
 
-def test_run_that_cannot_find_a_proto_of_a_shared_package_writes_nothing(here, imported):
+def test_codegen_run_that_cannot_find_a_proto_of_a_shared_package_writes_nothing(here, imported):
     here.add({"one/a.proto": "package p; message A {}", "two/b.proto": "package p; message B {}"})
     here.gen("one")
     before = here.output()
@@ -69,7 +69,7 @@ def test_run_that_cannot_find_a_proto_of_a_shared_package_writes_nothing(here, i
 
 
 @pytest.mark.parametrize("keep_old_file", [False, True])
-def test_messages_may_move_to_another_file(here, keep_old_file):
+def test_codegen_succeeds_after_messages_move_to_another_proto_file(here, keep_old_file):
     here.add(dict.fromkeys(["old.proto", "new.proto"], "package p; message A {} service S {}"))
     here.gen("old.proto")
     if not keep_old_file:
@@ -91,7 +91,7 @@ def test_plugin_keeps_handwritten_init_files_and_passes_the_check(here, paramete
     assert here.gen("--check", "a.proto") == 0
 
 
-def test_plugin_that_knows_the_folder_shares_it_and_overwrites_nothing_handwritten(here):
+def test_protoc_plugin_runs_share_an_output_folder_and_overwrite_no_handwritten_file(here):
     here.add({"a.proto": _uses("a", "Empty"), "b.proto": _uses("b", "Struct")})
     for name in ("a.proto", "b.proto"):
         here.add(_plugin(name, "messages,out=out"))

@@ -264,7 +264,7 @@ async def test_wrong_request_type_raises_and_leaves_the_channel_usable(relay):
         assert await stub.say(relay.Note()) == relay.Reply()
 
 
-async def test_cancelled_consumer_stops_the_sender(relay, count_tasks):
+async def test_cancelling_a_betterproto_response_reader_closes_the_request_iterator(relay, count_tasks):
     """Cancelling the task that iterates over the replies closes the request iterator and cancels the handler."""
     stopped, cancelled, begun = anyio.Event(), anyio.Event(), anyio.Event()
 
@@ -300,7 +300,7 @@ async def test_cancelled_consumer_stops_the_sender(relay, count_tasks):
         assert (await stub.say(relay.Note(number=3))).number == 3
 
 
-async def test_abandoned_replies_stop_the_sender(relay, count_tasks):
+async def test_closing_a_betterproto_bidi_response_stream_stops_sending_requests(relay, count_tasks):
     """Closing the iteration over the replies of a full-duplex call stops the sender and cancels the handler."""
     stopped, cancelled = anyio.Event(), anyio.Event()
 
@@ -331,7 +331,7 @@ async def test_abandoned_replies_stop_the_sender(relay, count_tasks):
         await tasks.settle()
 
 
-async def test_abandoned_replies_cancel_the_handler(relay, count_tasks):
+async def test_closing_a_betterproto_response_stream_early_cancels_the_handler(relay, count_tasks):
     """Leaving the replies of a server-streaming call early cancels the handler, without a warning on trio."""
     cancelled = anyio.Event()
 
@@ -633,7 +633,7 @@ async def test_betterproto_stub_is_patched_only_once(relay):
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_patched_stubs_give_the_results_of_the_original_methods(relay, monkeypatch):
+async def test_patched_betterproto_stubs_give_the_results_of_the_original_methods(relay, monkeypatch):
     async def results(stub):
         note = relay.Note(text="a", number=2)
         found = [await _call(stub, kind, note, timeout=HANG) for kind in ("count", "sum", "chat")]

@@ -10,7 +10,7 @@ import orbit_net.testing
 pytestmark = pytest.mark.anyio
 
 
-def test_channel_for_has_grpclibs_parameters_and_adds_only_keywords():
+def test_in_memory_test_channel_has_grpclibs_parameters_and_adds_only_keywords():
     theirs = inspect.signature(grpclib.testing.ChannelFor).parameters
     ours = inspect.signature(orbit_net.testing.ChannelFor).parameters
     assert list(ours)[: len(theirs)] == list(theirs)
@@ -19,7 +19,7 @@ def test_channel_for_has_grpclibs_parameters_and_adds_only_keywords():
     assert all(parameter.kind is parameter.KEYWORD_ONLY for name, parameter in ours.items() if name not in theirs)
 
 
-async def test_channel_for_serves_grpclib_generated_code(plugin):
+async def test_in_memory_test_channel_serves_grpclib_generated_code(plugin):
     async def say(self, stream):
         note = await stream.recv_message()
         await stream.send_message(plugin.Reply(text=note.text.upper()))

@@ -140,7 +140,7 @@ async def test_listener_sees_a_handler_exception_as_status_unknown(plugin):
     assert event.status is Status.UNKNOWN
 
 
-async def test_listeners_change_what_is_sent(plugin):
+async def test_grpclib_event_listeners_can_change_outgoing_metadata_and_messages(plugin):
     """Metadata and messages that a listener replaces are what the other side gets."""
     seen = {}
 
@@ -188,7 +188,7 @@ async def test_listeners_change_what_is_sent(plugin):
     assert (seen["added"], seen["added-bin"]) == ("request", b"\xff")
 
 
-async def test_listeners_change_received_metadata(plugin):
+async def test_grpclib_event_listeners_can_change_received_metadata(plugin):
     """Metadata that a channel's listener changes is what the caller sees."""
 
     async def change(event):
@@ -205,7 +205,7 @@ async def test_listeners_change_received_metadata(plugin):
             assert stream.trailing_metadata["seen"] == "RecvTrailingMetadata"
 
 
-async def test_listener_wraps_the_handler(plugin):
+async def test_grpclib_request_listener_can_wrap_the_handler(plugin):
     """A listener of RecvRequest may replace the handler, and its metadata is what the handler sees."""
     seen = []
 
@@ -245,7 +245,7 @@ async def test_error_raised_by_a_request_listener_rejects_the_call(plugin):
     assert (caught.value.status, caught.value.message) == (Status.UNAUTHENTICATED, "who are you?")
 
 
-async def test_interrupted_event_skips_later_listeners(plugin):
+async def test_interrupted_grpclib_event_skips_later_listeners(plugin):
     async def interrupt(event):
         event.interrupt()
 
@@ -256,7 +256,7 @@ async def test_interrupted_event_skips_later_listeners(plugin):
     assert events == []
 
 
-async def test_first_listener_reaches_an_open_call_and_runs_before_its_hooks(plugin):
+async def test_grpclib_listener_added_mid_call_applies_and_runs_before_the_calls_hooks(plugin):
     async def mark(event):
         event.message.text += " listener"
 

@@ -14,7 +14,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "migration" / "grpcio.md"
 
 
 @pytest.mark.parametrize(("column", "module"), [(2, _options), (3, _server_core)])
-def test_table_has_exactly_the_options_that_the_adapter_reads(column, module):
+def test_docs_list_exactly_the_grpcio_options_that_are_supported(column, module):
     table = PAGE.read_text("utf-8").partition("| Option | Channel | Server |\n")[2].partition("\n\n")[0]
     rows = [line.split("|") for line in table.splitlines()]
     documented = {name for row in rows if row[column].strip() for name in re.findall(r"`(.+?)`", row[1])}

@@ -11,7 +11,7 @@ def install(venv, name, tag):
     (folder / "WHEEL").write_text(f"Wheel-Version: 1.0\nTag: {tag}\n")
 
 
-def test_purity_check_reports_shared_libraries_and_platform_wheels(tmp_path):
+def test_pure_python_dependency_check_reports_shared_libraries_and_platform_wheels(tmp_path):
     install(tmp_path, "plain", "py3-none-any")
     check_environment(tmp_path)
     install(tmp_path, "linter", "py3-none-manylinux_2_17_x86_64")
@@ -20,6 +20,6 @@ def test_purity_check_reports_shared_libraries_and_platform_wheels(tmp_path):
         check_environment(tmp_path)
 
 
-def test_purity_check_rejects_an_empty_environment(tmp_path):
+def test_pure_python_dependency_check_rejects_an_empty_environment(tmp_path):
     with pytest.raises(SystemExit, match="no packages"):
         check_environment(tmp_path)

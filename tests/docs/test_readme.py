@@ -54,7 +54,7 @@ def from_git(project):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("install_line", [from_folder, from_wheel, from_git])
-def test_hello_works_in_an_empty_environment(install_line, tmp_path, monkeypatch):
+def test_readme_example_runs_after_installing_into_an_empty_virtualenv(install_line, tmp_path, monkeypatch):
     """The client prints its greeting, and SIGTERM ends the server with exit status 0."""
     monkeypatch.delenv("PYTHONPATH", raising=False)
     project, programs = copy_of_project(tmp_path / "project"), tmp_path / "venv" / "bin"
@@ -80,7 +80,7 @@ def test_wallet_keeps_its_balance_when_the_node_is_killed(tmp_path):
                 node.kill()
 
 
-def test_nothing_recommends_installing_by_bare_name():
+def test_docs_and_code_never_recommend_installing_the_package_from_pypi():
     """The project is not on PyPI: the name would find nothing there, or a package that is not ours."""
     bare = re.compile(r"""pip\S* install [^\n]*?(?<![/\w])orbit[-_]net(?:\[[^]]*\])?(?:['"`\s]|$)(?!@)""")
     texts = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("orbit_net/**/*.py")]

@@ -193,7 +193,7 @@ async def test_runbook_removes_a_dead_node_and_resolves_its_transaction(tmp_path
             assert "is aborted for Book/stuck" in await operator.next()
 
 
-async def test_cluster_without_participants_is_backed_up_after_each_loss(tmp_path):
+async def test_runbook_backup_works_after_each_node_loss_in_a_cluster_without_2pc(tmp_path):
     (tmp_path / "plain.py").write_text(
         "from orbit_net.node import OrbitNode\nnew_node = lambda c: OrbitNode(c)\n", "utf-8"
     )
@@ -244,7 +244,7 @@ async def prepare_for_lost_coordinator(address, coordinator):
         assert (await TransactionServiceStub(channel).send_transaction_message(request, timeout=HANG)).success
 
 
-def test_every_section_with_commands_is_run():
+def test_every_runbook_section_with_commands_has_a_test():
     source = Path(__file__).read_text("utf-8")
     run = "".join(re.findall(r"\.section\((.+)\):", source))
     assert [title for title, commands in SECTIONS.items() if commands and f'"{title}"' not in run] == []

@@ -108,7 +108,7 @@ def test_generated_reference_table_matches_the_code(blocks, request):
     assert GENERATED.search(page.read_text("utf-8"))[0] == expected, "run pytest tests/docs/test_tables.py --record"
 
 
-def test_every_event_is_public_and_has_known_topics():
+def test_every_observer_event_class_is_public_and_has_known_categories():
     kinds = {kind for family in FAMILIES for kind in event_classes(family)}
     names = {name for name in orbit_net.observe.__all__ if name[0].isupper()} - {"Observation", "Observer"}
     assert kinds == {getattr(orbit_net.observe, name) for name in names} - {Event}
@@ -116,6 +116,6 @@ def test_every_event_is_public_and_has_known_topics():
 
 
 @pytest.mark.slow
-def test_failures_are_not_logged_at_info():
+def test_no_log_message_about_a_failure_uses_the_info_level():
     failures = re.compile(r"\b(fail|failed|not|cannot|lost|refused)\b")
     assert [call for call in log_calls() if call.levels == ("INFO",) and failures.search(call.text)] == []

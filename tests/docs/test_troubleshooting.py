@@ -190,7 +190,7 @@ TROUBLES = {
 
 
 @pytest.mark.parametrize("row", TROUBLES)
-async def test_error_has_the_documented_class(row):
+async def test_each_troubleshooting_scenario_raises_its_documented_error_class(row):
     with pytest.raises(getattr(errors, CLASSES[row])):
         await TROUBLES[row]()
 

@@ -88,7 +88,7 @@ async def test_aio_channel_makes_all_four_rpc_kinds(intercepted):
 
 
 @both
-async def test_call_finishes_without_being_awaited(intercepted):
+async def test_grpcio_call_finishes_without_being_awaited(intercepted):
     async with connected(intercepted) as (_, channel):
         done = anyio.Event()
         call = channel.unary_unary(UNARY)(b"fail")
@@ -116,7 +116,7 @@ async def test_local_cancellation_reaches_the_handler(intercepted, how):
         await service.cancelled.wait()
 
 
-async def test_responses_precede_the_error():
+async def test_grpcio_aio_stream_yields_its_responses_before_raising_the_error():
     async with connected() as (_, channel):
         call = channel.stream_stream(CHAT)([b"a", b"b", b"fail"])
         assert [await call.read(), await call.read()] == [b"a", b"b"]
@@ -174,7 +174,7 @@ async def test_call_credentials_need_a_secure_channel():
             channel.unary_unary(UNARY)(b"", credentials=grpc.access_token_call_credentials("t"))
 
 
-async def test_calls_are_balanced_retried_and_observed():
+async def test_grpcio_aio_calls_are_load_balanced_retried_and_reported_to_observers():
     class Unavailable(Echo):
         async def unary(self, request):
             raise GRPCError(Status.UNAVAILABLE)
@@ -196,7 +196,7 @@ async def test_calls_are_balanced_retried_and_observed():
     assert ("server", Status.UNAVAILABLE) in endings
 
 
-async def test_wrapped_channel_carries_both_kinds_of_stub():
+async def test_channel_wrapped_for_grpcio_aio_serves_both_grpcio_and_native_stubs():
     async with running() as (_, native, stub):
         channel = grpc.wrap_channel(native)
         assert await channel.unary_unary(UNARY)(b"a") == await type(stub)(channel).unary(b"a") == b"a"

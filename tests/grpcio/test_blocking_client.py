@@ -104,7 +104,7 @@ def test_deadline_ends_a_stream_that_is_not_read(grpc, channel):
     assert call.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
 
-def test_failures_of_application_code_become_statuses(grpc, channel):
+def test_request_iterator_deserializer_and_metadata_errors_become_grpcio_rpc_errors(grpc, channel):
     def requests():
         yield b"1"
         raise KeyError
@@ -154,7 +154,7 @@ def test_interceptors_change_requests_and_see_outcomes(grpc, channel):
         next(intercepted.stream_stream(CHAT)(iter([])))
 
 
-def test_ready_future_outlasts_failed_attempts(grpc):
+def test_channel_ready_future_resolves_after_failed_connection_attempts(grpc):
     states = queue.SimpleQueue()
     with socket.socket() as reserved, sync.Server([Echo()], codec=RawCodec()) as server:
         reserved.bind(("127.0.0.1", 0))
@@ -201,7 +201,7 @@ def test_call_credentials_need_tls_or_matching_local_credentials(target):
             assert channel.unary_unary(UNARY).future(b"auth", credentials=token).code().name == code
 
 
-def test_plugin_sees_the_context_variables_of_its_creation(grpc, target):
+def test_auth_metadata_plugin_sees_the_context_variables_of_its_creation(grpc, target):
     tenant = ContextVar("tenant")
     token = tenant.set("blue")
     plugin = grpc.metadata_call_credentials(lambda _, callback: callback([("authorization", tenant.get())], None))
@@ -240,7 +240,7 @@ def test_grpcio_channel_options_map_to_native_settings(target):
         assert channel.unary_unary(UNARY)(b"a") == b"a"
 
 
-def test_wrapped_channel_carries_both_kinds_of_stub_with_its_retries(target, service):
+def test_channel_wrapped_for_grpcio_keeps_its_retries_and_serves_native_stubs_too(target, service):
     retry = {"maxAttempts": 2, "initialBackoff": "0.001s", "maxBackoff": "0.001s", "backoffMultiplier": 1}
     config = {"methodConfig": [{"name": [{}], "retryPolicy": retry | {"retryableStatusCodes": ["UNAVAILABLE"]}}]}
     with grpcio.wrap_channel(sync.Channel(target, codec=RawCodec(), service_config=config)) as channel:
@@ -257,7 +257,7 @@ def test_experimental_simple_stubs_share_one_cached_channel(target):
     _cached_channel.cache_clear()
 
 
-def test_reader_of_a_failed_stream_waits_for_its_done_callbacks(target, monkeypatch):
+def test_grpcio_stream_runs_done_callbacks_before_raising_to_its_reader(target, monkeypatch):
     monkeypatch.setattr("orbit_net.grpcio._channel._CALLBACK_SECONDS", 60)
     requests, order, read = queue.SimpleQueue(), [], threading.Event()
 

@@ -66,12 +66,12 @@ def echo(channel, _=None):
 @pytest.mark.parametrize("first", [False, True])
 @pytest.mark.parametrize("policy", ["pick_first", "round_robin"])
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "dns:///localhost"])
-def test_call_from_cleanup_gets_a_new_connection(port, host, policy, first):
+def test_aio_call_made_during_event_loop_shutdown_gets_a_new_connection(port, host, policy, first):
     assert at_shutdown(f"{host}:{port}", echo, echo, first=first, options=[("grpc.lb_policy_name", policy)]) == b"ok"
 
 
 @pytest.mark.parametrize("first", [False, True])
-def test_call_from_cleanup_keeps_its_deadline(first):
+def test_aio_call_made_during_event_loop_shutdown_keeps_its_deadline(first):
     async def wait(channel, _):
         call = channel.unary_unary("/e/Echo")
         await call(b"", timeout=0.02, wait_for_ready=True).code()
@@ -86,7 +86,7 @@ def test_call_from_cleanup_keeps_its_deadline(first):
 
 
 @pytest.mark.parametrize("first", [False, True])
-def test_open_stream_fails_with_unavailable(port, first):
+def test_aio_stream_open_at_event_loop_shutdown_fails_with_unavailable(port, first):
     async def start(channel):
         call = channel.stream_stream("/e/Chat")()
         await call.write(b"a")

@@ -34,7 +34,7 @@ def wheel(tmp_path, capsys):
 
 
 @pytest.mark.parametrize("name", ["", ".aio", ".aio._typing", "._cython.cygrpc", ".framework.foundation.logging_pool"])
-def test_each_grpc_module_is_the_module_of_the_adapter(without_grpc, name):
+def test_installing_the_grpcio_shim_redirects_every_grpc_submodule(without_grpc, name):
     grpcio.install()
     grpcio.install()
     module = import_module(f"grpc{name}")
@@ -49,13 +49,13 @@ def test_missing_submodule_is_reported_under_its_grpc_name(without_grpc):
 
 
 @pytest.mark.parametrize("statement", ["import grpc.beta.implementations", "from grpc.beta import interfaces"])
-def test_beta_is_reported_as_unsupported(without_grpc, statement):
+def test_importing_grpc_beta_raises_an_unsupported_error(without_grpc, statement):
     grpcio.install()
     with pytest.raises(ImportError, match=r"grpc\.beta.* not supported"):
         exec(statement, {})
 
 
-def test_install_fails_and_changes_nothing_after_another_grpc_was_imported(without_grpc):
+def test_installing_the_grpcio_shim_fails_and_changes_nothing_after_another_grpc_was_imported(without_grpc):
     sys.modules["grpc"] = other = ModuleType("grpc")
     finders = list(sys.meta_path)
     with pytest.raises(RuntimeError, match="already imported"):
@@ -63,7 +63,7 @@ def test_install_fails_and_changes_nothing_after_another_grpc_was_imported(witho
     assert (sys.modules["grpc"], sys.meta_path) == (other, finders)
 
 
-def test_stand_in_package_becomes_the_adapter(without_grpc, wheel, monkeypatch, capsys):
+def test_import_grpc_from_the_shim_wheel_gives_our_grpcio_implementation(without_grpc, wheel, monkeypatch, capsys):
     monkeypatch.syspath_prepend(wheel)
     assert import_module("grpc.aio") is grpcio.aio
     assert sys.modules["grpc"] is grpcio
@@ -71,7 +71,7 @@ def test_stand_in_package_becomes_the_adapter(without_grpc, wheel, monkeypatch, 
     assert capsys.readouterr().out == f"orbit_net {orbit_net.__version__}, installed as grpcio 1.999.0+orbit\n"
 
 
-def test_which_reports_grpcio_and_its_absence(without_grpc, capsys):
+def test_grpcio_which_command_reports_real_grpcio_or_that_none_is_installed(without_grpc, capsys):
     sys.modules["grpc"] = other = ModuleType("grpc")
     other.__version__, other.__path__ = "1.2.3", ["somewhere"]
     assert main(["grpcio-which"]) == 1
@@ -82,7 +82,7 @@ def test_which_reports_grpcio_and_its_absence(without_grpc, capsys):
     assert none.startswith("none: ")
 
 
-def test_version_of_the_wheel_is_the_version_of_grpc(without_grpc, tmp_path, monkeypatch, capsys):
+def test_grpc_version_attribute_matches_the_grpcio_shim_wheel_version(without_grpc, tmp_path, monkeypatch, capsys):
     for module in grpcio, grpcio._grpcio_metadata:
         monkeypatch.setattr(module, "__version__", module.__version__)
     assert main(["grpcio-wheel", "--out", str(tmp_path), "--version", "1.76.0"]) == 0
@@ -90,21 +90,21 @@ def test_version_of_the_wheel_is_the_version_of_grpc(without_grpc, tmp_path, mon
     assert import_module("grpc").__version__ == import_module("grpc._grpcio_metadata").__version__ == "1.76.0"
 
 
-def test_wheel_takes_a_version(tmp_path):
+def test_grpcio_shim_wheel_is_built_with_the_requested_version(tmp_path):
     assert main(["grpcio-wheel", "--out", str(tmp_path), "--version", "1.76.0"]) == 0
     with zipfile.ZipFile(tmp_path / "grpcio-1.76.0+orbit-py3-none-any.whl") as archive:
         assert b"\nVersion: 1.76.0+orbit\n" in archive.read("grpcio-1.76.0+orbit.dist-info/METADATA")
 
 
 @pytest.mark.parametrize("version", ["1.76", "1.76.0+x", "../1.2.3", "1.2.3\n", "01.2.3", ""])
-def test_wheel_rejects_an_invalid_version(tmp_path, capsys, version):
+def test_grpcio_shim_wheel_command_rejects_an_invalid_version(tmp_path, capsys, version):
     with pytest.raises(SystemExit, match="2"):
         main(["grpcio-wheel", "--out", str(tmp_path), "--version", version])
     assert "expected three numbers" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
 
-def test_wheel_reports_a_folder_that_cannot_be_written(tmp_path, capsys):
+def test_grpcio_shim_wheel_command_reports_a_folder_that_cannot_be_written(tmp_path, capsys):
     (tmp_path / "file").touch()
     assert main(["grpcio-wheel", "--out", str(tmp_path / "file")]) == 1
     assert "cannot write" in capsys.readouterr().err
@@ -112,7 +112,7 @@ def test_wheel_reports_a_folder_that_cannot_be_written(tmp_path, capsys):
 
 @pytest.mark.slow
 @pytest.mark.once
-def test_install_fails_after_real_grpcio_was_imported():
+def test_installing_the_grpcio_shim_fails_after_real_grpcio_was_imported():
     program = "import grpc; from orbit_net.grpcio import install; install()"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
     assert "RuntimeError: cannot install orbit_net.grpcio as grpc" in done.stderr

@@ -131,7 +131,7 @@ async def test_synchronous_handler_failures_get_grpcios_status_and_text(aio, cap
     assert "ValueError: bad" in caplog.text
 
 
-async def test_async_abort_cannot_be_undone():
+async def test_grpcio_aio_handler_cannot_change_the_status_after_abort():
     done = anyio.Event()
 
     async def unary(_, context):
@@ -217,7 +217,7 @@ async def test_slow_client_holds_back_a_generator(aio):
 
 
 @both_servers
-async def test_calls_above_the_limit_are_rejected(aio):
+async def test_calls_above_maximum_concurrent_rpcs_get_resource_exhausted(aio):
     handler = echo(Chat=lambda requests, _: requests, Unary=lambda request, _: request)
     async with serving(handler, aio=aio, maximum_concurrent_rpcs=1) as (_, stub):
         async with stub.chat() as call:
@@ -230,7 +230,7 @@ async def test_calls_above_the_limit_are_rejected(aio):
 
 
 @pytest.mark.parametrize("listed", [True, False])
-async def test_blocking_interceptor_passes_context_variables_and_may_change_the_kind(listed):
+async def test_sync_grpcio_interceptor_can_set_context_variables_and_change_the_handler_type(listed):
     user = contextvars.ContextVar("user")
 
     class Authenticate(grpc.ServerInterceptor):
@@ -254,7 +254,7 @@ async def test_blocking_interceptor_passes_context_variables_and_may_change_the_
             assert await failure_of(call.recv_message()) == (Status.UNAUTHENTICATED, "who?")
 
 
-async def test_non_blocking_handler_with_its_own_pool_holds_no_thread():
+async def test_grpcio_non_blocking_handler_with_its_own_pool_holds_no_thread():
     senders = []
 
     def count(_request, _context, send):
@@ -401,7 +401,7 @@ def test_reflection_describes_servicers_from_the_default_pool():
     assert Reflection([servicers]).index.defining("servicers.Known")
 
 
-def test_native_service_does_not_bypass_interceptors_unnoticed():
+def test_grpcio_server_with_interceptors_rejects_a_native_service_that_would_bypass_them():
     server = grpc.server(None, interceptors=[object()])
     with pytest.raises(ConfigurationError, match="interceptors would not run"):
         server.add_service(GrpcHealthService(HealthRegistry()))
@@ -409,7 +409,7 @@ def test_native_service_does_not_bypass_interceptors_unnoticed():
 
 
 @both_servers
-async def test_servicers_are_a_service_of_a_native_server(aio):
+async def test_grpcio_servicers_run_on_a_native_server_with_its_interceptors(aio):
     servicers, seen = (grpc.aio if aio else grpc).Servicers(), set()
     servicers.add_generic_rpc_handlers([PLAIN])
 

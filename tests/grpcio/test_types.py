@@ -26,13 +26,13 @@ def test_invalid_metadata_is_rejected(pair, error):
         to_native([pair])
 
 
-def test_options_are_decoded_and_the_first_counts():
+def test_grpcio_options_decode_bytes_and_the_first_duplicate_wins():
     assert options_of([(b"a", b"x"), ("a", "y"), ("b", 1)]) == {"a": "x", "b": 1}
     with pytest.raises(TypeError, match="option 'a'"):
         options_of([("a", None)])
 
 
-def test_aio_metadata_indexes_the_first_value():
+def test_grpcio_aio_metadata_indexes_the_first_value():
     metadata = grpc.aio.Metadata(("a", "1"), ("b", "2"), ("a", "3"))
     metadata["a"] = "9"
     assert metadata == (("a", "9"), ("a", "3"), ("b", "2"))
@@ -46,6 +46,6 @@ def test_aio_error_survives_pickling():
     assert (copy.code(), copy.details(), copy.trailing_metadata()) == (grpc.StatusCode.NOT_FOUND, "gone", (("a", "1"),))
 
 
-def test_version_satisfies_generated_stubs():
+def test_grpcio_shim_version_passes_the_version_check_of_generated_stubs():
     assert not first_version_is_lower(grpc.__version__, "1.86.1")
     assert first_version_is_lower("1.9.0+local", "1.10.0.dev0")

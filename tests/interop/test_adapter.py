@@ -75,7 +75,7 @@ def adapter(request, folder, theirs, security):
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("transport", ["plain", "tls"])
 @pytest.mark.parametrize("role", ["client", "server"])
-async def test_grpc_interop_case_passes_between_the_adapter_and_grpcio(
+async def test_grpc_interop_case_passes_between_the_grpcio_shim_and_grpcio(
     adapter, role, transport, case, theirs, security, grpcio_ports
 ):
     secure = security[transport]

@@ -95,7 +95,7 @@ async def test_tonic_node_returns_a_different_id_on_each_request():
         assert infos[0].node_id.key != infos[1].node_id.key
 
 
-async def test_a_tonic_node_is_healthy_whatever_the_name():
+async def test_tonic_health_service_reports_serving_for_any_service_name():
     """Check is SERVING, and Watch says it once and ends."""
     async with tonic_server() as peer, Channel(peer.target) as channel:
         stub = HealthServiceStub(channel)
@@ -205,7 +205,7 @@ async def test_tonic_invocations_without_a_source_node_are_answered_in_order():
         assert [answer["body"] for answer in answers] == [{"value": str(5 * n)} for n in range(1, 21)]
 
 
-async def test_dynamic_arguments_are_unwrapped():
+async def test_type_tagged_actor_arguments_from_a_tonic_client_are_unwrapped():
     """``[{"value": 5, "type_name": "dynamic"}]`` is the argument 5."""
     async with our_node() as node:
         arguments = '[{"value": 5, "type_name": "dynamic"}]'
@@ -223,7 +223,7 @@ async def test_dynamic_arguments_are_unwrapped():
         ({"arguments": "no json"}, "JSON"),
     ],
 )
-async def test_failures_are_invocation_response_errors(asked, said):
+async def test_failed_actor_call_reaches_a_tonic_client_as_an_invocation_error_response(asked, said):
     """An ``ErrorProto`` would be ignored and waited out: whatever is wrong comes as ``invocation_response_error``."""
     async with our_node() as node:
         events = await tonic("invoke", node.target, **{"arguments": "[1]", "patience": HANG, **asked})
@@ -341,7 +341,7 @@ async def test_participant_answers_a_tonic_status_query_with_a_status_response()
         await until(lambda: "StatusResponse(" in peer.events.named("transaction")[-1]["message"])
 
 
-async def test_prepare_is_answered_whether_or_not_the_vote_arrives():
+async def test_2pc_prepare_from_tonic_succeeds_even_if_the_vote_cannot_be_delivered():
     """A coordinator that nobody can reach still gets its response."""
     async with bank(info(THERE, "127.0.0.1:9")) as node:
         assert await tonic("send", node.target) == [{"event": "sent", "success": True, "error": ""}]
@@ -399,7 +399,7 @@ async def test_raft_cluster_of_two_of_our_nodes_and_a_tonic_node_commits():
         await until(lambda: any('{"Put"' in str(e["commands"]) for e in peer.events.named("append")))
 
 
-async def test_tonic_node_without_a_log_does_not_count_towards_the_quorum():
+async def test_tonic_node_without_a_durable_raft_log_does_not_count_towards_the_quorum():
     async with mixed("a") as (cluster, _):
         consensus = cluster["a"].consensus
         stand(consensus)

@@ -71,7 +71,7 @@ async def test_changing_metadata_does_not_affect_later_calls_with_the_same_heade
             assert call.trailing_metadata.pop("key") == "reply"
 
 
-async def test_head_cache_gives_the_responses_of_the_parser(monkeypatch):
+async def test_http1_responses_are_the_same_with_and_without_the_request_header_cache(monkeypatch):
     def request(padding, size):
         body = b'{"service":"%s"}' % (b"s" * size)
         head = b"POST /test.Notes/Write HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
@@ -101,7 +101,7 @@ async def test_head_cache_gives_the_responses_of_the_parser(monkeypatch):
 
 @pytest.mark.parametrize("ending", ["send", "throw", "close"])
 @pytest.mark.parametrize("reaction", ["return", "raise", "await"])
-def test_stepped_coroutine_behaves_like_an_awaited_one(ending, reaction):
+def test_coroutine_wrapped_with_resume_hooks_behaves_like_a_directly_awaited_one(ending, reaction):
     class Pause:
         def __await__(self):
             return (yield "paused")
@@ -153,7 +153,7 @@ async def test_stack_of_a_handler_task_shows_the_handler():
 
 
 @pytest.mark.parametrize("cancel", [False, True])
-def test_resume_now_behaves_like_set_result(cancel):
+def test_eager_future_completion_gives_the_same_results_as_set_result(cancel):
     async def trace(complete):
         loop, events = asyncio.get_running_loop(), []
         future = loop.create_future()

@@ -5,7 +5,7 @@ from importlib.metadata import files, version
 import grpc
 
 
-def test_grpc_is_the_adapter():
+def test_sdk_test_environment_imports_our_shim_instead_of_real_grpcio():
     assert grpc.__name__ == "orbit_net.grpcio"
     assert version("grpcio") == "1.999.0+orbit"
     assert [str(path) for path in files("grpcio") if path.suffix in (".py", ".so")] == ["grpc/__init__.py"]

@@ -33,7 +33,7 @@ def output(client, method, text):
 
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.parametrize("server", ["threads", "aio", "aio with read and write"])
-def test_exceptions_become_statuses(server, method):
+def test_grpc_interceptor_library_maps_exceptions_to_statuses(server, method):
     aio = server != "threads"
     kind = AsyncExceptionToStatusInterceptor if aio else ExceptionToStatusInterceptor
     interceptors = [kind(status_on_unknown_exception=grpc.StatusCode.INTERNAL)]
@@ -57,7 +57,7 @@ def test_client_interceptor_adds_metadata(method):
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("method", METHODS)
-async def test_aio_client_is_closed_by_the_thread_of_the_server(method):
+async def test_grpc_interceptor_library_aio_test_client_works_when_closed_from_the_server_thread(method):
     with dummy_client(CASES, [AsyncExceptionToStatusInterceptor()], aio_server=True, aio_client=True) as client:
         call = start(client, method, "hello")
         responses = [await call] if isawaitable(call) else [each async for each in call]

@@ -33,7 +33,7 @@ class Collector:
 
 
 @pytest.mark.parametrize(("compression", "failures"), [(None, 0), (grpc.Compression.Gzip, 1)])
-def test_spans_are_exported(serve, compression, failures):
+def test_otlp_exporter_sends_spans_through_the_grpcio_shim(serve, compression, failures):
     collector = Collector(trace_service_pb2.ExportTraceServiceResponse(), failures)
     address = serve(lambda server: trace_service_pb2_grpc.add_TraceServiceServicer_to_server(collector, server))
     provider = TracerProvider()
@@ -47,7 +47,7 @@ def test_spans_are_exported(serve, compression, failures):
     assert metadata["user-agent"].startswith("OTel-OTLP-Exporter-Python/")
 
 
-def test_metrics_are_exported(serve):
+def test_otlp_exporter_sends_metrics_through_the_grpcio_shim(serve):
     collector = Collector(metrics_service_pb2.ExportMetricsServiceResponse())
     address = serve(lambda server: metrics_service_pb2_grpc.add_MetricsServiceServicer_to_server(collector, server))
     provider = MeterProvider([PeriodicExportingMetricReader(OTLPMetricExporter(address, insecure=True))])

@@ -125,7 +125,7 @@ async def test_async_clients_publish_pull_and_get_rich_errors(broker):
 
 
 @pytest.mark.anyio
-async def test_clients_create_their_own_tls_channels(serve, tmp_path, monkeypatch):
+async def test_google_pubsub_clients_create_their_own_tls_channels(serve, tmp_path, monkeypatch):
     """Without the emulator, they combine the default roots with google-auth's metadata plugin."""
     site = Site(tmp_path)
     address = serve(Broker().register, grpc.ssl_server_credentials([(site.server.key_pem(), site.server.chain)]))

@@ -17,7 +17,7 @@ OPENERS = {"connect_tcp", "connect_unix", "create_tcp_listener", "create_unix_li
 @pytest.mark.parametrize(
     "core", ["_rpc/http2", "_rpc/codec", "_cluster/raft/core", "_cluster/transactions/core", "_cluster/keyspace/core"]
 )
-def test_a_core_has_no_io_clock_randomness_or_logging(core):
+def test_sans_io_modules_use_no_io_clock_randomness_or_logging(core):
     files = sorted((ROOT / core).glob("*.py"))
     assert files
     for path in files:

@@ -18,7 +18,7 @@ from orbit_net.net import UnixAddress, connect, listen, prepare_socket
 @pytest.mark.parametrize(
     ("failure", "expected"), [(None, [51]), (errno.ENOTSUP, [51, "fsync"]), (errno.EIO, [51, errno.EIO])]
 )
-def test_macos_flushes_the_drive_cache(failure, expected, tmp_path, monkeypatch):
+def test_disk_sync_on_macos_uses_fullfsync_and_falls_back_only_if_unsupported(failure, expected, tmp_path, monkeypatch):
     """fsync stands in only where the file system lacks F_FULLFSYNC, never after an I/O error."""
     calls = []
 

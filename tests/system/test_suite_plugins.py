@@ -38,7 +38,7 @@ def test_other_loop(): pytest.skip("not applicable: trio")
 
 @pytest.mark.once
 @pytest.mark.slow
-def test_each_case_is_in_exactly_one_tier(tmp_path):
+def test_each_test_case_is_in_exactly_one_of_the_quick_and_slow_suites(tmp_path):
     (tmp_path / "test_cases.py").write_text(CASES)
     quick, slow = (
         set(re.findall(r"::(\S+)", run_pytest(tmp_path, "-p", "support.tiers", "--co", "-q", f"--tier={tier}").stdout))
@@ -54,7 +54,7 @@ def test_each_case_is_in_exactly_one_tier(tmp_path):
 
 @pytest.mark.once
 @pytest.mark.slow
-def test_slow_tier_lists_the_cases_that_the_quick_tier_runs(tmp_path):
+def test_slow_test_run_can_list_exactly_the_tests_of_the_quick_run(tmp_path):
     (tmp_path / "test_cases.py").write_text(CASES)
     collect = [tmp_path, "-p", "support.tiers", "--co", "-q"]
     run_pytest(*collect, "--tier=slow", f"--list-quick={tmp_path / 'listed'}")
@@ -68,7 +68,7 @@ def test_slow_tier_lists_the_cases_that_the_quick_tier_runs(tmp_path):
 @pytest.mark.parametrize(
     ("ci", "summary"), [("", "1 skipped, 1 not applicable"), ("true", "1 failed, 1 not applicable")]
 )
-def test_missing_program_fails_only_in_ci(tmp_path, monkeypatch, ci, summary):
+def test_skip_for_a_missing_program_becomes_a_failure_only_in_ci(tmp_path, monkeypatch, ci, summary):
     monkeypatch.setenv("CI", ci)
     (tmp_path / "test_skips.py").write_text(SKIPS)
     assert summary in run_pytest(tmp_path, "-p", "support.skips", "-q").stdout
@@ -111,7 +111,7 @@ async def test_patient():
 
 @pytest.mark.once
 @pytest.mark.slow
-def test_stalls_plugin_fails_only_tests_that_depend_on_real_time(tmp_path):
+def test_injecting_event_loop_stalls_fails_only_tests_that_depend_on_real_time(tmp_path):
     (tmp_path / "test_some.py").write_text(STALLING, "utf-8")
     done = run_pytest(tmp_path, "-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio")
     assert re.findall(r"^FAILED \S+::(\S+)", done.stdout, re.MULTILINE) == [
@@ -174,7 +174,7 @@ def test_no_fixture_holds_a_deadline_while_its_test_runs() -> None:
     assert found == []
 
 
-def test_sample_is_a_repeatable_share_of_the_selected_cases(tmp_path):
+def test_pytest_sample_option_selects_a_repeatable_share_of_the_tests(tmp_path):
     (tmp_path / "test_cases.py").write_text(CASES)
     collect = [tmp_path, "-p", "support.tiers", "--co", "-q", "-k", "product", "--sample=5"]
     first, second = (re.findall(r"::(\S+)", run_pytest(*collect).stdout) for _ in range(2))

@@ -51,7 +51,7 @@ def test_threads_share_a_blocking_channel():
 
 
 @pytest.mark.slow
-def test_event_loops_in_threads_count_every_call(anyio_backend):
+def test_metrics_count_every_call_from_event_loops_in_several_threads(anyio_backend):
     async def main(number):
         async with running() as (_, _, stub):
             for _ in range(50):
@@ -65,7 +65,7 @@ def test_event_loops_in_threads_count_every_call(anyio_backend):
     assert sum(sum(spread.counts) for spread in readings["grpc.client.call.duration"]) == 50 * THREADS
 
 
-def test_counter_loses_no_increment():
+def test_metric_counter_loses_no_increment_across_threads():
     counter = next(instrument for instrument in INSTRUMENTS if instrument.kind == "counter")
     tallies = Tallies([counter], 10)
     in_threads(lambda _: [tallies.add(counter, "label") for _ in range(5_000)])

@@ -97,7 +97,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_each_scenario_fires_exactly_its_expected_alerts(case, tmp_path):
+def test_each_metrics_scenario_fires_exactly_its_expected_prometheus_alerts(case, tmp_path):
     series, expected = CASES[case]
     firing = 'sum(ALERTS{{alertname="{}", alertstate="firing"}})'
     yes = [{"labels": "{}", "value": 1}]

@@ -49,7 +49,7 @@ async def moody(service_config, **moods):
             yield channel, EchoStub(channel)
 
 
-async def test_calls_are_counted_on_both_sides():
+async def test_call_metrics_record_duration_and_bytes_on_client_and_server():
     """Each has its duration and its bytes, by method, target and status."""
     with Metrics() as metrics:
         async with running() as (server, _, stub):

@@ -59,7 +59,7 @@ async def test_forwarded_invocation_counts_a_reroute_and_a_directory_correction(
     assert counted(metrics, "orbit.directory.corrections") == {("Ledger",): 1}
 
 
-async def test_saves_and_reminders_are_counted(actor_cluster):
+async def test_metrics_count_actor_state_writes_and_reminders(actor_cluster):
     with Metrics() as metrics:
         await (await actor_cluster(Wallet)).actor(Wallet).promise(Decimal(1))
         await anyio.sleep(61)

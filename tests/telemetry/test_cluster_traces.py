@@ -88,7 +88,7 @@ async def test_invocation_retry_is_a_span_event_with_its_reason():
     assert "n1" in event.attributes["reason"]
 
 
-async def test_saves_and_reminders_have_spans_under_their_turn(actor_cluster):
+async def test_actor_state_writes_and_reminders_are_traced_as_spans_of_their_actor_call(actor_cluster):
     with recorded() as (_, finished):
         await (await actor_cluster(Wallet)).actor(Wallet).promise(Decimal(1))
         await anyio.sleep(61)

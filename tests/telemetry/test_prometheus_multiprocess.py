@@ -55,7 +55,7 @@ def started(folder):
 
 
 @pytest.mark.anyio
-async def test_shared_files_equal_the_local_metrics(tmp_path, monkeypatch):
+async def test_prometheus_multiprocess_files_hold_the_same_values_as_in_process_metrics(tmp_path, monkeypatch):
     """The thread writes by itself; counters, gauges and histograms match, and gauges are 0 after closing."""
     monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
     monkeypatch.setattr(values, "ValueClass", values.MultiProcessValue())
@@ -77,14 +77,14 @@ async def test_shared_files_equal_the_local_metrics(tmp_path, monkeypatch):
         getattr(values.ValueClass, "close_all_files", lambda: None)()
 
 
-def test_exporter_needs_the_multiprocess_mode():
+def test_prometheus_multiprocess_exporter_fails_to_open_without_its_directory_variable():
     """Otherwise its counts would go nowhere."""
     with pytest.raises(ConfigurationError, match="PROMETHEUS_MULTIPROC_DIR must be set"):
         MultiprocessExporter().open()
 
 
 @pytest.mark.slow
-def test_calls_of_parent_and_child_are_counted_once(tmp_path):
+def test_prometheus_counts_calls_of_a_parent_and_its_forked_child_once_each(tmp_path):
     """Both write at their exit, and the child does not repeat what it inherited."""
     environment = {**os.environ, "PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
     subprocess.run([sys.executable, "-c", FORKING], env=environment, check=True, timeout=60)

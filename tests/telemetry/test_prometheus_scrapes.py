@@ -64,7 +64,7 @@ def queries():
 
 @pytest.mark.stress
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])  # what is exported does not depend on the loop
-async def test_every_panel_and_alert_has_data(tmp_path):
+async def test_every_dashboard_panel_and_alert_query_returns_data_from_prometheus(tmp_path):
     """Each query of each dashboard, and of each rule, has an answer before long."""
     left = queries() | questions()
     async with metrics_server("127.0.0.1:0") as page, anyio.create_task_group() as tasks:

@@ -311,7 +311,7 @@ def test_empty_context_produces_no_trace_headers():
     assert FIELDS.write(Context()) == []
 
 
-def test_several_baggage_fields_are_one_list():
+def test_multiple_w3c_baggage_headers_are_merged():
     """OpenTelemetry 1.27 reads only the first value that it is given."""
 
     class FirstOnly(W3CBaggagePropagator):

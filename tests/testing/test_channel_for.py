@@ -30,7 +30,7 @@ class Parrot(Echo):
         return str(current_call().peer).encode()
 
 
-async def test_channel_for_carries_all_four_rpc_kinds():
+async def test_in_memory_test_channel_carries_all_four_rpc_kinds():
     async with ChannelFor([Echo()], RawCodec()) as channel:
         stub = EchoStub(channel)
         assert await stub.unary(b"x") == b"x"
@@ -42,7 +42,7 @@ async def test_channel_for_carries_all_four_rpc_kinds():
             await chat.end()
 
 
-async def test_channel_for_gives_the_status_details_codec_to_both_sides():
+async def test_in_memory_test_channel_gives_the_status_details_codec_to_both_sides():
     class Details:
         def encode(self, status, message, details):
             return repr(details).encode()
@@ -57,7 +57,7 @@ async def test_channel_for_gives_the_status_details_codec_to_both_sides():
         assert (caught.value.status, caught.value.details) == (Status.DATA_LOSS, {"at": 7})
 
 
-async def test_channel_for_applies_each_sides_settings_and_interceptors():
+async def test_in_memory_test_channel_applies_each_sides_settings_and_interceptors():
     seen = []
 
     def note(side):
@@ -89,7 +89,7 @@ async def test_channel_for_applies_each_sides_settings_and_interceptors():
     assert seen[:2] == [("client", "/test.Echo/Unary"), ("server", "/test.Echo/Unary")]
 
 
-async def test_channel_for_closes_both_sides_and_reraises_the_blocks_exception():
+async def test_in_memory_test_channel_closes_both_sides_and_reraises_the_blocks_exception():
     site = ChannelFor([Echo()], RawCodec())
     with pytest.raises(ZeroDivisionError):
         async with site as channel:
@@ -98,7 +98,7 @@ async def test_channel_for_closes_both_sides_and_reraises_the_blocks_exception()
     assert site.server.connections == channel.subchannel.connections == ()
 
 
-async def test_exiting_channel_for_fails_open_calls_and_cancels_their_handlers():
+async def test_exiting_in_memory_test_channel_fails_open_calls_and_cancels_their_handlers():
     begun, cancelled = anyio.Event(), anyio.Event()
 
     class Patient(Echo):
@@ -124,7 +124,7 @@ async def test_exiting_channel_for_fails_open_calls_and_cancels_their_handlers()
 
 
 @pytest.mark.slow
-async def test_channel_for_exits_despite_a_stalled_connection():
+async def test_in_memory_test_channel_exits_despite_a_stalled_connection():
     gate = anyio.Event()
 
     def wrap(stream):
@@ -136,7 +136,7 @@ async def test_channel_for_exits_despite_a_stalled_connection():
                 await EchoStub(channel).unary(b"x", timeout=0.05)
 
 
-async def test_channel_for_cannot_be_entered_twice():
+async def test_in_memory_test_channel_cannot_be_entered_twice():
     site = ChannelFor([Echo()], RawCodec())
     async with site:
         pass
@@ -145,7 +145,7 @@ async def test_channel_for_cannot_be_entered_twice():
             pass
 
 
-async def test_channel_for_cancelled_at_any_checkpoint_leaves_no_connection():
+async def test_in_memory_test_channel_cancelled_at_any_checkpoint_leaves_no_connection():
     async def scenario(knife):
         site = ChannelFor([Echo()], RawCodec())
 

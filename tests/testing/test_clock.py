@@ -153,7 +153,7 @@ async def test_virtual_time_reaches_a_deadline_one_float_step_away():
                 tasks.start_soon(wait, steps)
 
 
-async def test_virtual_time_with_patience_waits_for_worker_threads():
+async def test_virtual_clock_can_wait_for_worker_threads_before_skipping_ahead():
     async with virtual_time(patience=5.0):
         with anyio.move_on_after(HOUR) as scope:
             await anyio.to_thread.run_sync(time.sleep, 0.05, abandon_on_cancel=True)

@@ -40,7 +40,7 @@ async def pair():
 
 
 @pytest.mark.parametrize("at", [0, 1, 5, 6, 9])
-async def test_faulty_stream_breaks_sending_at_the_chosen_byte(pair, at):
+async def test_fault_injecting_stream_breaks_sending_at_the_chosen_byte(pair, at):
     stream, other = pair(send=[Break(at)])
     with pytest.raises(anyio.BrokenResourceError):
         for item in (b"abcdef", b"ghi", b"j"):
@@ -51,7 +51,7 @@ async def test_faulty_stream_breaks_sending_at_the_chosen_byte(pair, at):
 
 @pytest.mark.parametrize("at", [0, 1, 5, 6, 9])
 @pytest.mark.parametrize(("fault", "error"), [(Break, anyio.BrokenResourceError), (End, anyio.EndOfStream)])
-async def test_faulty_stream_ends_receiving_at_the_chosen_byte(pair, at, fault, error):
+async def test_fault_injecting_stream_ends_receiving_at_the_chosen_byte(pair, at, fault, error):
     stream, other = pair(receive=[fault(at)])
     await other.send(b"abcdef")
     await other.send(b"ghi")
@@ -59,7 +59,7 @@ async def test_faulty_stream_ends_receiving_at_the_chosen_byte(pair, at, fault, 
     assert stream.received == at
 
 
-async def test_faulty_stream_passes_nothing_after_an_end_fault(pair):
+async def test_fault_injecting_stream_passes_nothing_after_an_end_fault(pair):
     stream, other = pair(receive=[End(1)], send=[End(2)])
     await other.send(b"abc")
     assert await stream.receive() == b"a"
@@ -105,7 +105,7 @@ async def test_receive_cancelled_during_a_pause_fault_loses_no_bytes(pair):
     assert await stream.receive() == b"bc"
 
 
-async def test_stream_faults_fire_in_the_order_of_their_offsets(pair):
+async def test_injected_stream_faults_fire_in_the_order_of_their_offsets(pair):
     stream, other = pair(receive=[End(4), Pause(2), Pause(0)])
     assert "3 faults" in repr(stream)
     await other.send(b"abcdef")
@@ -114,7 +114,7 @@ async def test_stream_faults_fire_in_the_order_of_their_offsets(pair):
         await stream.receive()
 
 
-async def test_faulty_stream_splits_received_data_into_pieces_of_the_given_size(pair):
+async def test_fault_injecting_stream_splits_received_data_into_pieces_of_the_given_size(pair):
     stream, other = pair(pieces=2)
     await other.send(b"abc")
     await other.send(b"d")
@@ -144,7 +144,7 @@ async def _outcome(stub, request):
         return error.status
 
 
-def test_negative_fault_offset_and_zero_piece_size_are_rejected():
+def test_fault_injection_rejects_a_negative_offset_and_a_zero_chunk_size():
     with pytest.raises(ConfigurationError, match=r"Break\.at is -1"):
         Break(-1)
     with pytest.raises(ConfigurationError, match="pieces is 0"):

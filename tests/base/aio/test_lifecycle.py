@@ -45,7 +45,7 @@ async def has_ended(before):
         await anyio.lowlevel.checkpoint()
 
 
-async def test_resource_opened_and_closed_in_one_task_leaves_no_tasks(made):
+async def test_async_resource_opened_and_closed_in_one_task_leaves_no_tasks(made):
     before = background()
     with anyio.fail_after(HANG):
         assert await made.open() is not None
@@ -53,7 +53,7 @@ async def test_resource_opened_and_closed_in_one_task_leaves_no_tasks(made):
     assert background() <= before
 
 
-async def test_resource_opened_and_closed_in_different_tasks_leaves_no_tasks(made):
+async def test_async_resource_opened_and_closed_in_different_tasks_leaves_no_tasks(made):
     """The setup and teardown of a fixture run in different tasks."""
     before = background()
     with anyio.fail_after(HANG):
@@ -63,7 +63,7 @@ async def test_resource_opened_and_closed_in_different_tasks_leaves_no_tasks(mad
     assert background() <= before
 
 
-async def test_resource_block_can_be_entered_and_exited_in_different_tasks(made, anyio_backend_name):
+async def test_async_resource_block_can_be_entered_and_exited_in_different_tasks(made, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("not applicable: trio ties a block to its task; open() and aclose() are free")
     with anyio.fail_after(HANG):
@@ -71,7 +71,7 @@ async def test_resource_block_can_be_entered_and_exited_in_different_tasks(made,
         await in_a_task_of_its_own(lambda: made.__aexit__(None, None, None))
 
 
-async def test_closing_a_resource_from_another_task_keeps_cancel_scopes_intact(made):
+async def test_closing_an_async_resource_from_another_task_keeps_cancel_scopes_intact(made):
     with anyio.fail_after(HANG), anyio.CancelScope() as around:
         async with made:
             await in_a_task_of_its_own(made.aclose)
@@ -81,7 +81,7 @@ async def test_closing_a_resource_from_another_task_keeps_cancel_scopes_intact(m
     assert around.cancelled_caught
 
 
-async def test_resources_can_be_closed_in_the_order_of_opening(make):
+async def test_async_resources_can_be_closed_in_the_order_of_opening(make):
     with anyio.fail_after(HANG):
         first, second = make(), make()
         await first.open()
@@ -100,7 +100,7 @@ async def test_cancel_scope_between_nested_resources_catches_its_cancellation(ma
             assert scope.cancelled_caught
 
 
-async def test_redundant_close_is_ignored_and_second_open_is_rejected(make):
+async def test_async_resource_ignores_a_redundant_close_and_rejects_a_second_open(make):
     with anyio.fail_after(HANG):
         await make().aclose()
         made = make()
@@ -111,7 +111,7 @@ async def test_redundant_close_is_ignored_and_second_open_is_rejected(make):
         await made.aclose()
 
 
-async def test_concurrent_closes_of_a_resource_all_return(made):
+async def test_concurrent_closes_of_an_async_resource_all_return(made):
     with anyio.fail_after(HANG):
         await made.open()
         async with anyio.create_task_group() as tasks:
@@ -119,7 +119,7 @@ async def test_concurrent_closes_of_a_resource_all_return(made):
                 tasks.start_soon(made.aclose)
 
 
-async def test_cancelled_close_of_a_resource_leaves_no_tasks(made):
+async def test_cancelled_close_of_an_async_resource_leaves_no_tasks(made):
     before = background()
     with anyio.fail_after(HANG):
         await made.open()
@@ -154,7 +154,7 @@ async def test_channel_is_usable_after_the_task_that_opened_it_has_ended():
 
 
 @pytest.mark.parametrize("inner", ["timeout", "task group", "block"])
-async def test_closing_a_resource_inside_its_own_block_keeps_cancel_scopes_intact(make, inner):
+async def test_closing_an_async_resource_inside_its_own_block_keeps_cancel_scopes_intact(make, inner):
     made = make()
     with anyio.fail_after(HANG), anyio.CancelScope() as around:
         async with made, AsyncExitStack() as stack:

@@ -62,7 +62,7 @@ def told():
 @pytest.mark.slow
 @EACH_LOOP
 @pytest.mark.parametrize("name", LIVES)
-def test_resource_left_open_when_its_loop_ends_warns_exactly_once(name, loop, told):
+def test_async_resource_left_open_when_its_loop_ends_warns_exactly_once(name, loop, told):
     life = LIVES[name]()
     anyio.run(life.open, **LOOPS[loop])
     expected = [TOLD[name]] if name in TOLD else []
@@ -75,7 +75,7 @@ def test_resource_left_open_when_its_loop_ends_warns_exactly_once(name, loop, to
 
 @pytest.mark.slow
 @EACH_LOOP
-def test_loop_may_end_at_any_step_of_connecting_with_only_a_warning(loop, told):
+def test_event_loop_ending_while_a_channel_connects_causes_only_a_resource_warning(loop, told):
     async def main(steps):
         channel = await ChannelFor([Echo()], codec=RawCodec()).open()
         channel.connect()
@@ -144,7 +144,7 @@ USES = {
 
 
 @pytest.mark.parametrize("name", USES)
-def test_using_a_resource_from_another_event_loop_is_rejected(name, two_loops):
+def test_using_an_async_resource_from_another_event_loop_is_rejected(name, two_loops):
     first, second = two_loops
     life = LIVES[name]()
     opened = first.run(life.open())
@@ -159,7 +159,7 @@ def test_using_a_resource_from_another_event_loop_is_rejected(name, two_loops):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", TOLD)
-def test_closing_a_resource_from_another_event_loop_is_rejected(name, two_loops):
+def test_closing_an_async_resource_from_another_event_loop_is_rejected(name, two_loops):
     first, second = two_loops
     life = LIVES[name]()
     first.run(life.open())
@@ -170,7 +170,7 @@ def test_closing_a_resource_from_another_event_loop_is_rejected(name, two_loops)
 
 
 @pytest.mark.parametrize("kind", [Channel, Server])
-def test_resource_opens_and_closes_in_separate_runs_of_one_event_loop(kind, two_loops):
+def test_async_resource_opens_and_closes_in_separate_runs_of_one_event_loop(kind, two_loops):
     """As in the cells of a notebook."""
     runner, _ = two_loops
     life = LIVES[kind.__name__]()

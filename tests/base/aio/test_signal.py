@@ -10,7 +10,7 @@ from support.settle import turns, until
 pytestmark = pytest.mark.anyio
 
 
-async def test_signal_wakes_all_current_waiters_and_no_later_ones():
+async def test_wakeup_event_wakes_all_current_waiters_and_no_later_ones():
     signal, woken = Signal(), []
 
     async def wait(number):
@@ -32,7 +32,7 @@ async def test_signal_wakes_all_current_waiters_and_no_later_ones():
 
 
 @pytest.mark.parametrize("kind", [Signal, LoneSignal])
-async def test_signal_set_without_waiters_does_not_wake_a_later_waiter(kind):
+async def test_wakeup_event_set_without_waiters_does_not_wake_a_later_waiter(kind):
     signal = kind()
     signal.set()
     with anyio.move_on_after(0) as scope:
@@ -41,7 +41,7 @@ async def test_signal_set_without_waiters_does_not_wake_a_later_waiter(kind):
 
 
 @pytest.mark.parametrize("kind", [Signal, LoneSignal])
-async def test_consumer_that_checks_before_waiting_on_a_signal_misses_no_item(kind):
+async def test_consumer_that_checks_before_waiting_on_a_wakeup_event_misses_no_item(kind):
     signal, queue, taken = kind(), [], []
 
     async def consume():
@@ -59,7 +59,7 @@ async def test_consumer_that_checks_before_waiting_on_a_signal_misses_no_item(ki
     assert taken == list(range(30))
 
 
-async def test_cancelled_waiter_does_not_keep_a_signal_from_waking_others():
+async def test_cancelled_waiter_does_not_keep_a_wakeup_event_from_waking_others():
     signal, woken = Signal(), []
 
     async def wait():
@@ -78,13 +78,13 @@ async def test_cancelled_waiter_does_not_keep_a_signal_from_waking_others():
     assert not signal.awaited
 
 
-def test_signal_can_be_created_and_set_without_an_event_loop():
+def test_wakeup_event_can_be_created_and_set_without_an_event_loop():
     signal = Signal()
     signal.set()
     assert "awaited" not in repr(signal)
 
 
-async def test_signal_repr_shows_that_it_is_awaited():
+async def test_wakeup_event_repr_shows_that_it_is_awaited():
     signal = Signal()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(signal.wait)
@@ -93,7 +93,7 @@ async def test_signal_repr_shows_that_it_is_awaited():
         signal.set()
 
 
-async def test_lone_signal_can_be_awaited_again_after_a_cancelled_wait():
+async def test_single_waiter_wakeup_event_can_be_awaited_again_after_a_cancelled_wait():
     signal, woken = LoneSignal(), []
     with anyio.move_on_after(0):
         await signal.wait()

@@ -37,7 +37,7 @@ async def test_timer_fires_at_each_due_time_in_order():
 
 
 @pytest.mark.parametrize("first", [None, 60])
-async def test_nudged_timer_fires_at_the_earlier_due_time(first):
+async def test_timer_rescheduled_to_an_earlier_time_fires_at_that_time(first):
     async with virtual_time(), anyio.create_task_group() as tasks:
         start = anyio.current_time()
         due, rung = [] if first is None else [start + first * MINUTE], []
@@ -65,7 +65,7 @@ async def test_timer_that_is_always_due_yields_to_other_tasks():
         tasks.cancel_scope.cancel()
 
 
-async def test_periodic_alarm_keeps_its_period_despite_frequent_nudges():
+async def test_periodic_timer_keeps_its_period_despite_frequent_wakeups():
     async with virtual_time(), anyio.create_task_group() as tasks:
         done = []
         alarm = PeriodicAlarm(lambda: {done.append: 5 * MINUTE})
@@ -77,7 +77,7 @@ async def test_periodic_alarm_keeps_its_period_despite_frequent_nudges():
         tasks.cancel_scope.cancel()
 
 
-async def test_periodic_alarm_applies_changed_and_removed_periods_on_a_nudge():
+async def test_periodic_timer_applies_changed_and_removed_periods_when_notified():
     async with virtual_time(), anyio.create_task_group() as tasks:
         start, done = anyio.current_time(), []
         periods = {}

@@ -90,7 +90,7 @@ async def test_reraised_fatal_exception_leaves_no_reference_cycle():
 
 
 @pytest.mark.parametrize("task_group", [False, True])
-async def test_close_iterator_closes_a_generator_even_inside_its_task_group(task_group, caplog):
+async def test_iterator_cleanup_closes_an_async_generator_suspended_inside_a_task_group(task_group, caplog):
     closed = []
 
     async def numbers():
@@ -126,12 +126,12 @@ async def test_error_while_closing_a_generator_is_logged_and_not_raised(caplog):
     assert isinstance(record.exc_info[1], Private)
 
 
-async def test_close_iterator_ignores_a_plain_iterator():
+async def test_request_iterator_cleanup_accepts_an_iterator_without_a_close_method():
     await close_iterator(iter([1]), "the list")
 
 
 @pytest.mark.parametrize("error", [*PROGRAM, Private("x"), ValueError("x")], ids=repr)
-async def test_task_owner_finishes_cleanup_and_then_raises_its_tasks_exception(error):
+async def test_background_task_group_finishes_cleanup_and_then_raises_its_tasks_exception(error):
     owner = TaskOwner("a thing")
     order = []
 
@@ -161,7 +161,7 @@ async def test_task_owner_finishes_cleanup_and_then_raises_its_tasks_exception(e
     assert order == ["finished", "worker"]
 
 
-async def test_task_owner_cannot_be_reopened():
+async def test_background_task_group_cannot_be_reopened():
     owner = TaskOwner("a thing")
     await owner.open()
     await owner.close()
@@ -170,7 +170,7 @@ async def test_task_owner_cannot_be_reopened():
     assert "closed" in repr(owner)
 
 
-async def test_task_owner_rejects_tasks_before_open_and_after_close():
+async def test_background_task_group_rejects_tasks_before_open_and_after_close():
     owner = TaskOwner("a thing")
     with anyio.fail_after(HANG):
         with pytest.raises(RuntimeError, match="not open"):
@@ -183,7 +183,7 @@ async def test_task_owner_rejects_tasks_before_open_and_after_close():
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="not applicable: asyncio has eager tasks from 3.12 on")
-async def test_task_owner_does_not_wait_for_an_eager_task_that_has_finished(anyio_backend_name):
+async def test_background_task_group_does_not_wait_for_an_eager_task_that_has_finished(anyio_backend_name):
     if anyio_backend_name != "asyncio":
         pytest.skip("not applicable: trio has no eager tasks")
     import asyncio
@@ -206,7 +206,7 @@ async def test_task_owner_does_not_wait_for_an_eager_task_that_has_finished(anyi
             await owner.close()
 
 
-async def test_task_owner_exit_does_not_reraise_the_exception_of_its_block():
+async def test_background_task_group_exit_does_not_reraise_the_exception_of_its_block():
     owner = TaskOwner("a thing")
     await owner.open()
     error = ValueError("of the block")

@@ -285,7 +285,7 @@ async def test_context_variable_set_by_an_observer_reaches_only_that_calls_handl
     assert variable.get() == b"none"
 
 
-async def test_call_started_is_emitted_in_the_callers_context_before_interceptors():
+async def test_call_started_event_is_emitted_in_the_callers_context_before_interceptors():
     variable = ContextVar("variable")
     seen = []
 

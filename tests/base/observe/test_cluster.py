@@ -91,7 +91,7 @@ class Relay(Ledger):
         return await self.node.ref("Relay", key).invoke("read")
 
 
-async def test_observer_fields_propagate_through_forwarded_and_nested_invocations():
+async def test_trace_context_propagates_through_forwarded_and_nested_actor_calls():
     trace = ContextVar("trace", default="")
     seen = []
 
@@ -202,7 +202,7 @@ def trace(event):
         event.fields.append(("traceparent", event.transaction_id.id))
 
 
-async def test_observer_fields_set_at_begin_reach_every_transaction_phase():
+async def test_trace_context_set_at_begin_reaches_every_transaction_phase():
     with observe(trace, TransactionPhase), Witness(TransactionPhase) as witness:
         async with bank("a", "b") as nodes:
             await transfer(nodes.nodes["a"], account("a"), account("b"), 1)
@@ -211,7 +211,7 @@ async def test_observer_fields_set_at_begin_reach_every_transaction_phase():
     assert all(event.fields == [("traceparent", event.transaction_id.id)] for event in witness.events)
 
 
-async def test_recovered_transaction_emits_recover_events_with_its_observer_fields():
+async def test_recovered_transaction_emits_recovery_events_with_its_trace_context():
     """After a restart a coordinator tells what it goes on with, and participants what they are in doubt of.
 
     What an observer has said at the beginning is still known.
@@ -321,7 +321,7 @@ async def test_vote_that_waits_for_a_lock_is_emitted_once_when_it_is_cast(waitin
     assert steps(witness, older) == [YES]
 
 
-async def test_yes_vote_overtaken_by_an_abort_is_not_emitted(tmp_path):
+async def test_2pc_yes_vote_is_not_reported_to_observers_if_an_abort_arrives_before_it_is_durable(tmp_path):
     """The vote waits for the disk and the abort does not. A late vote would show the actor as in doubt again."""
     one = identity()
     with Witness(TransactionPhase) as witness:
@@ -332,7 +332,7 @@ async def test_yes_vote_overtaken_by_an_abort_is_not_emitted(tmp_path):
     assert steps(witness, one) == [ABORTED]
 
 
-async def test_commit_after_abort_is_emitted_as_refused():
+async def test_2pc_commit_after_abort_is_reported_to_observers_as_refused():
     one = identity()
     with Witness(TransactionPhase) as witness:
         async with participants() as node:

@@ -42,7 +42,7 @@ async def test_observer_receives_only_the_event_types_it_subscribed_to():
     assert len(every.events) == 10
 
 
-async def test_topic_is_active_only_while_it_has_an_observer():
+async def test_event_category_is_enabled_only_while_it_has_an_observer():
     assert active_topics() == []
     with observe(print, CallEnded) as observation:
         assert active_topics() == ["calls"]

@@ -145,7 +145,7 @@ async def test_cyclic_actor_call_chain_is_rejected_on_any_number_of_nodes(names,
 
 @anyio_only
 @NODES
-async def test_on_activate_cannot_call_the_actor_that_waits_for_it(names):
+async def test_activation_hook_cannot_call_the_actor_whose_call_triggered_the_activation(names):
     async with Placed(*names) as (nodes, keys):
         first, last = keys[0], keys[-1]
         Step.plans[last, "on_activate"] = first
@@ -158,7 +158,7 @@ async def test_on_activate_cannot_call_the_actor_that_waits_for_it(names):
 
 @anyio_only
 @NODES
-async def test_on_deactivate_may_call_its_last_caller_but_not_its_own_actor(names):
+async def test_deactivation_hook_may_call_its_last_caller_but_not_its_own_actor(names):
     async with Placed(*names) as (nodes, keys):
         first, last = keys[0], keys[-1]
         for number, key in enumerate((first, last)):

@@ -185,7 +185,7 @@ async def test_lease_timestamp_with_out_of_range_nanos_fails_to_decode(nanos):
         NodeLeaseConverter.from_proto(lease)
 
 
-async def test_message_without_source_or_target_is_accepted():
+async def test_actor_message_without_source_or_target_node_is_decoded():
     message = MessageProto(message_id=1, content=MessageContentProto(info_request=ConnectionInfoRequestProto()))
     read = MessageConverter.from_proto(message)
     assert (read.source, read.target, read.attempts) == (None, None, 0)

@@ -80,7 +80,7 @@ async def test_long_wait_without_a_cycle_is_not_rejected():
         assert await pay_all(client, (c, [], 10), (b, [c], 1), (a, [b], 2)) == []
 
 
-async def test_background_task_call_does_not_count_towards_a_deadlock():
+async def test_actor_call_from_a_background_task_is_not_detected_as_a_deadlock():
     async with wallets("n1", "n2") as (client, [a, b]), anyio.create_task_group() as Wallet.tasks:
         await client.ref("Wallet", a).invoke("pay_in_background", b)
         assert await pay_all(client, (a, [], 10), (b, [a], 2)) == []

@@ -126,7 +126,7 @@ async def test_call_made_while_all_nodes_are_down_waits_for_one_to_return():
 
 
 @pytest.mark.slow
-async def test_reused_directory_recovers_from_stale_node_statuses():
+async def test_reopened_node_clears_stale_node_statuses_from_a_reused_actor_directory():
     async with members() as (_, wires):
         directory = StaticNodeResolver([*INFOS, NodeInfo(NodeId("c1"), "c1", 1)], local=NodeId("c1"))
         async with ActorNode(NodeId("c1"), directory, settings=FAST, connector=wires.connect) as client:

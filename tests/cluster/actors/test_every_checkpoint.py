@@ -84,7 +84,7 @@ async def test_invocation_cancelled_in_the_mailbox_leaves_nothing_pending(every)
     await every(scenario)
 
 
-async def test_link_stays_usable_after_a_cancelled_info_request(every):
+async def test_peer_connection_stays_usable_after_a_cancelled_node_info_request(every):
     async def scenario(knife, nodes, key):
         first, _, caller = nodes
         link = await caller._links.open(first.node_id)

@@ -118,7 +118,7 @@ async def test_returned_node_activates_an_actor_only_after_the_fallback_host_rel
     assert seen == ["b1", "a2", "b3" if announced else "a3", "b4", "b5", "a6"]
 
 
-async def test_actor_moves_to_a_higher_ranked_fallback_node_when_that_returns():
+async def test_actor_moves_to_a_node_with_higher_placement_priority_when_that_node_restarts():
     key = next(keys_ranked("abc"))
     async with running("abc") as nodes:
         await nodes.stop("a")
@@ -130,7 +130,7 @@ async def test_actor_moves_to_a_higher_ranked_fallback_node_when_that_returns():
         assert await nodes.deposit("b", key) == "b2"
 
 
-async def test_fallback_host_waits_for_the_running_method_of_a_draining_node():
+async def test_actor_is_not_activated_elsewhere_until_its_method_on_the_draining_node_finishes():
     key = next(keys_ranked("ba"))
     async with running("ab") as nodes, anyio.create_task_group() as tasks:
         tasks.start_soon(nodes.deposit, "a", key, 5)
@@ -141,7 +141,7 @@ async def test_fallback_host_waits_for_the_running_method_of_a_draining_node():
         assert await nodes.deposit("a", key) == "a2"
 
 
-async def test_overflowed_actor_is_not_duplicated_when_its_preferred_node_has_capacity():
+async def test_actor_placed_off_a_full_node_is_not_duplicated_when_that_node_regains_capacity():
     keys = keys_ranked("ab")
     first, second = next(keys), next(keys)
     async with running("ab", limit=1) as nodes:
@@ -151,7 +151,7 @@ async def test_overflowed_actor_is_not_duplicated_when_its_preferred_node_has_ca
         assert await nodes.deposit("a", second) == "b2"
 
 
-async def test_two_nodes_that_activate_concurrently_agree_on_one():
+async def test_actor_activated_concurrently_on_two_nodes_ends_up_with_one_activation():
     key = next(keys_ranked("ba"))
     async with running("ab") as nodes:
         nodes["a"].directory.node_status(NodeId("b"), NodeStatus.DRAINING)
@@ -161,7 +161,7 @@ async def test_two_nodes_that_activate_concurrently_agree_on_one():
         assert await nodes.deposit("b", key) == "b3"
 
 
-async def test_added_node_takes_no_actor_from_a_peer_that_does_not_list_it():
+async def test_added_node_takes_over_no_actor_from_a_peer_that_does_not_know_it_yet():
     key = next(keys_ranked("ba"))
     async with running("a") as nodes:
         await nodes.start("b", listed="ab")
@@ -171,7 +171,7 @@ async def test_added_node_takes_no_actor_from_a_peer_that_does_not_list_it():
         assert await nodes.deposit("b", key) == "b3"
 
 
-async def test_stable_cluster_queries_each_peer_once():
+async def test_actor_activations_in_a_stable_cluster_connect_to_each_peer_only_once():
     keys = keys_ranked("ab")
     async with running("ab") as nodes:
         for _ in range(5):

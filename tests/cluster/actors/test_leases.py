@@ -71,7 +71,7 @@ async def test_lost_lease_is_logged_once_with_a_remedy(shelf, caplog):
         assert "cannot activate Book/0: the node default:n1 has no lease" in refused
 
 
-async def test_lease_is_kept_when_every_directory_request_takes_a_quarter_of_it(shelf, caplog, monkeypatch):
+async def test_node_keeps_its_etcd_lease_when_each_request_takes_a_quarter_of_the_ttl(shelf, caplog, monkeypatch):
     """Registration takes two requests, so the first renewal cannot wait for its usual time."""
     ask = EtcdClient.ask
 
@@ -222,7 +222,7 @@ async def test_message_for_another_node_incarnation_is_rejected_and_retried(shel
         assert link is caller._links.get(host.node_id)
 
 
-async def test_node_that_regains_capacity_during_lookup_claims_before_activating(shelf):
+async def test_node_that_regains_capacity_during_lookup_acquires_ownership_before_activating_an_actor(shelf):
     async with leased(book_on(shelf), {"n1": 600, "c1": 600}, actors=ActorSettings(max_actors=1)) as members:
         host, caller = members.nodes["n1"], members.nodes["c1"]
         await caller.ref("Book", 1).invoke("write", "a")
@@ -248,7 +248,7 @@ async def test_call_to_an_unknown_method_leaves_no_ownership_key_in_etcd(shelf):
 
 
 @pytest.mark.slow
-async def test_delayed_release_does_not_remove_a_newer_ownership_claim(shelf):
+async def test_delayed_release_of_an_actor_does_not_delete_its_newer_ownership_key_in_etcd(shelf):
     async with leased(book_on(shelf), {"n1": 600, "c1": 600}) as members:
         host, ref = members.nodes["n1"], members.nodes["c1"].ref("Book", 1)
         transact, late = host.directory._client.transact, []

@@ -29,7 +29,7 @@ INVOCATIONS = int(os.environ.get("TEST_ORBIT_NET_INVOCATIONS", "4000"))
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-async def test_random_cuts_of_a_link_leak_nothing_and_run_no_call_twice():
+async def test_random_cuts_of_a_peer_connection_leak_nothing_and_run_no_call_twice():
     random = Random(5)
     ends, executed = Counter(), Counter()
 
@@ -75,7 +75,7 @@ async def test_random_cuts_of_a_link_leak_nothing_and_run_no_call_twice():
     assert set(executed.values()) == {1}
 
 
-async def test_link_queue_stays_bounded_when_the_peer_stalls():
+async def test_peer_connection_queue_stays_bounded_when_the_peer_stalls():
     settings = LinkSettings(timeout=10.0, max_pending=64, max_queued=16_384, backoff=FAST.backoff)
     async with virtual_time(), cluster("n1", "c1", settings=settings, max_in_flight=8) as ([node, caller], _wires):
         Ledger.gates["g"] = anyio.Event()
@@ -133,7 +133,7 @@ async def test_silent_peer_fails_queued_requests_with_connect_error():
     await raw_link(silent, ask)
 
 
-async def test_link_sends_no_invocation_to_a_node_with_an_unexpected_id():
+async def test_peer_connection_sends_no_invocation_to_a_node_with_an_unexpected_id():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         link = Link(caller.node_id, NodeId("n9"), "n1:1", settings=FAST, connector=lambda: wires.connect("n1:1"))
         async with link:
@@ -153,7 +153,7 @@ def waiting(key):
     return Invocation(AddressableReference("Ledger", StringKey(key)), "wait", '["g"]')
 
 
-async def test_closed_link_fails_pending_and_later_requests():
+async def test_closed_peer_connection_fails_pending_and_later_requests():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
         link = link_of(caller, wires)
@@ -175,7 +175,7 @@ async def test_closed_link_fails_pending_and_later_requests():
                 pass
 
 
-async def test_retired_link_receives_pending_responses_but_sends_nothing_new():
+async def test_draining_peer_connection_receives_pending_responses_but_sends_nothing_new():
     """The notification that a peer has left can overtake its last responses."""
     async with cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
@@ -200,7 +200,7 @@ async def test_retired_link_receives_pending_responses_but_sends_nothing_new():
             assert not len(link._timers)
 
 
-async def test_retired_link_fails_unanswered_requests_after_a_timeout():
+async def test_draining_peer_connection_fails_unanswered_requests_after_a_timeout():
     settings = LinkSettings(timeout=10.0, connect_timeout=2.0, backoff=FAST.backoff)
     async with virtual_time(), cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
@@ -219,7 +219,7 @@ async def test_retired_link_fails_unanswered_requests_after_a_timeout():
             assert answer.reached
 
 
-async def test_retired_link_closes_immediately_if_nothing_is_in_flight():
+async def test_draining_peer_connection_closes_immediately_if_nothing_is_in_flight():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         async with link_of(caller, wires) as link:
             await link.info()
@@ -239,7 +239,7 @@ async def test_retired_link_closes_immediately_if_nothing_is_in_flight():
         assert [(type(answer.error), answer.reached) for answer in answers] == [(ConnectionLost, False)]
 
 
-async def test_full_link_serves_waiting_callers_one_after_another():
+async def test_peer_connection_at_its_pending_request_limit_serves_waiting_callers_in_order():
     settings = LinkSettings(timeout=10.0, max_pending=1, backoff=FAST.backoff)
     async with cluster("n1", "c1", settings=settings) as ([_node, caller], _):
         order = []
@@ -259,7 +259,7 @@ async def test_full_link_serves_waiting_callers_one_after_another():
 @pytest.mark.parametrize(
     "setting", ["timeout", "max_pending", "max_queued", "max_message", "max_attempts", "connect_timeout"]
 )
-async def test_link_settings_reject_zero(setting):
+async def test_peer_connection_settings_reject_zero(setting):
     with pytest.raises(ConfigurationError, match=setting):
         LinkSettings(**{setting: 0})
 
@@ -337,7 +337,7 @@ def test_idempotent_request_fails_after_max_attempts():
     assert len(pending) == 0
 
 
-def test_in_flight_table_limits_both_request_count_and_queued_bytes():
+def test_peer_connection_limits_both_request_count_and_queued_bytes():
     pending = InFlight(3, 10, 1)
     assert pending.has_room(100)
     pending.add(Asked(1, size=100))

@@ -126,7 +126,7 @@ def test_decoded_arguments_never_use_more_memory_than_the_quota_charges(argument
     ],
     ids=["integers", "floats", "table in a text", "text", "umlauts"],
 )
-def test_typical_arguments_are_charged_a_small_multiple_of_their_size(arguments, most):
+def test_memory_quota_charges_typical_actor_arguments_a_small_multiple_of_their_size(arguments, most):
     text = json.dumps(arguments, ensure_ascii=False)
     assert footprint(Invocation(REFERENCE, "m", text), len(text), precise=True) < most * len(text)
 

@@ -231,7 +231,7 @@ async def test_timed_out_invocation_raises_and_the_actor_stays_usable(remote):
         assert await caller.ref("Ledger", "a").invoke("add", 1) == 1
 
 
-async def test_cancelled_call_leaves_no_pending_request_or_timer_on_the_link():
+async def test_cancelled_call_leaves_no_pending_request_or_timer_on_the_peer_connection():
     async with virtual_time(), cluster("n1", "c1") as ([node, caller], _):
         Ledger.gates["g"] = anyio.Event()
         with anyio.move_on_after(0.05) as scope:
@@ -416,7 +416,7 @@ async def test_closing_a_node_fails_every_pending_invocation(where):
         await wires.close()
 
 
-async def test_link_that_is_not_running_rejects_requests():
+async def test_peer_connection_that_is_not_running_rejects_requests():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         link = Link(caller.node_id, None, "n1:1", settings=FAST, connector=lambda: wires.connect("n1:1"))
         with anyio.fail_after(HANG):

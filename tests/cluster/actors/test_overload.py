@@ -65,7 +65,7 @@ async def test_overloaded_actor_has_no_backlog_once_its_callers_time_out(near, c
 
 @pytest.mark.slow
 @pytest.mark.parametrize("near", [True, False])
-async def test_overloaded_actor_spends_most_turns_on_callers_that_still_wait(near):
+async def test_overloaded_actor_mostly_runs_calls_that_have_not_timed_out(near):
     Slow.turns = 0
     async with virtual_time(), cluster("n1", "c1", actor=Slow, hang=3_600, settings=LinkSettings()) as (nodes, _):
         storm = Storm(nodes[0 if near else 1].ref("Slow", "a", timeout=1.0))

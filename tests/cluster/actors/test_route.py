@@ -30,7 +30,7 @@ def test_message_for_another_node_is_forwarded_to_the_next_hop():
 @pytest.mark.parametrize(
     "targets", [(A, B, A), (B, A), (B, C, B), (A, A), tuple(NodeId(str(number)) for number in range(33))]
 )
-def test_looping_or_overlong_route_is_rejected(targets):
+def test_looping_or_overlong_actor_message_route_is_rejected(targets):
     assert isinstance(step(RoutedUnicast(targets)), Refuse)
 
 

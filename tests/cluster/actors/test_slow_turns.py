@@ -43,7 +43,7 @@ async def test_slow_turn_is_logged_once_and_listed_while_it_runs(caplog):
 
 
 @pytest.mark.parametrize(("key", "name"), [("a", "add"), ("stuck", "on_activate")])
-async def test_turn_is_cancelled_at_max_turn_and_the_actor_serves_again(key, name):
+async def test_actor_turn_is_cancelled_at_its_time_limit_and_the_actor_serves_again(key, name):
     async with cluster("n1", "c1", actor=Cart, actors=ActorSettings(max_turn=2)) as ([_, client], _):
         cart = client.ref("Cart", key)
         with pytest.raises(InvocationFailed, match=f"Cart/{key}.{name} .*cancelled.* 2 s"):
@@ -51,7 +51,7 @@ async def test_turn_is_cancelled_at_max_turn_and_the_actor_serves_again(key, nam
         assert [await cart.invoke("add", 1.9) for _ in range(2)] == [1, 2]
 
 
-async def test_cancellation_that_comes_too_late_does_not_hit_the_next_turn():
+async def test_late_timeout_cancellation_of_an_actor_call_does_not_cancel_the_next_call():
     async with cluster("n1", actor=Cart, actors=ActorSettings(max_turn=2)) as ([node], _):
         cart = node.ref("Cart", "a")
         async with anyio.create_task_group() as tasks:
@@ -61,6 +61,6 @@ async def test_cancellation_that_comes_too_late_does_not_hit_the_next_turn():
 
 
 @pytest.mark.parametrize("name", ["slow_turn", "max_turn"])
-async def test_zero_slow_turn_or_max_turn_is_rejected(name):
+async def test_actor_settings_reject_a_zero_slow_turn_threshold_or_turn_time_limit(name):
     with pytest.raises(ConfigurationError, match=name):
         ActorSettings(**{name: 0})

@@ -57,7 +57,7 @@ async def test_stream_caches_the_membership_check_of_its_peer():
         (None, "local"),
     ],
 )
-def test_client_is_identified_by_its_ipv4_address_or_ipv6_prefix(address, host):
+def test_per_client_quotas_key_on_the_ipv4_address_or_ipv6_prefix(address, host):
     assert host_of(Peer(address)) == host
 
 
@@ -71,7 +71,7 @@ def ask(speaker, source=None, client=""):
 
 @pytest.mark.slow
 @pytest.mark.anyio
-async def test_streams_of_one_client_host_share_a_quota_and_nodes_have_their_own():
+async def test_streams_of_one_client_host_share_a_memory_quota_and_nodes_have_their_own():
     budget = Budget(100_000_000)
     gate = MemberGate(ME, {N1}.__contains__)
     one, other, node = (StreamPeer(Call(), gate, budget, routes=True) for _ in range(3))

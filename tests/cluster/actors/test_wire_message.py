@@ -116,7 +116,7 @@ def test_invocations_and_results_of_any_size_take_the_fast_decode_path(method, a
 
 @given(st.integers(-(2**63), 2**63 - 1))
 @example(0)
-def test_withdrawal_encodes_as_only_a_message_id_and_a_flag(number):
+def test_actor_call_cancellation_encodes_as_only_a_message_id_and_a_flag(number):
     message = WireMessage.withdrawal(number)
     data = message.SerializeToString()
     assert data == CODEC.encode(MessageProto(message_id=number, withdrawn=True), MessageProto)
@@ -142,7 +142,7 @@ class Watching:
 
 
 @pytest.mark.anyio
-async def test_interceptors_see_protobuf_messages_instead_of_fast_path_objects():
+async def test_interceptors_of_actor_calls_see_ordinary_protobuf_messages():
     asking, asked = Watching(), Watching()
     async with cluster("n1", "c1", interceptors=[asking]) as ([node, caller], wires):
         async with Server([node.service], interceptors=[asked]) as server:
@@ -153,7 +153,7 @@ async def test_interceptors_see_protobuf_messages_instead_of_fast_path_objects()
 
 
 @pytest.mark.anyio
-async def test_custom_server_codec_bypasses_the_fast_path():
+async def test_custom_server_codec_is_used_to_decode_actor_messages():
     types = set()
 
     class Careful(Codec):

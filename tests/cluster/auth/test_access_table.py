@@ -204,7 +204,7 @@ def config_of(name, peers, security):
     return replace(config, security=security)
 
 
-def test_access_table_covers_every_method_of_every_cluster_service():
+def test_authorization_matrix_covers_every_method_of_every_cluster_service():
     node = OrbitNode(config_of("a", {"a": "127.0.0.1:1"}, ClusterSecurity(secret=SECRET)))
     listed = {path for path, _, _ in TABLE}
     assert {path.removeprefix("/") for path in handlers_of(node)} == listed
@@ -289,7 +289,7 @@ async def is_served(channel, path, handler, request, metadata):
 @pytest.mark.parametrize(
     ("credentials", "removed_by"), [("certificates", "raft"), ("secret", "raft"), ("certificates", "allow")]
 )
-async def test_every_rpc_enforces_the_access_table_for_every_kind_of_caller(
+async def test_every_rpc_enforces_the_authorization_matrix_for_every_kind_of_caller(
     tmp_path, monkeypatch, credentials, removed_by
 ):
     monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)

@@ -68,7 +68,7 @@ def test_only_addresses_in_trusted_networks_pass_as_nodes_without_proof(address,
     assert security.proves(Peer(address), N1) is trusted
 
 
-def test_identify_hook_overrides_proven_identity_which_overrides_certificate():
+def test_peer_identity_comes_from_the_custom_hook_then_the_handshake_then_the_certificate():
     proved = Peer(HERE, holder(("DNS", "n1")).certificate, N2)
     assert ClusterSecurity().proves(proved, N2)
     assert not ClusterSecurity().proves(proved, N1)
@@ -90,7 +90,7 @@ def test_identify_hook_overrides_proven_identity_which_overrides_certificate():
         (ClusterSecurity(allow=lambda node: False), N1, "default:n1 is not a member"),
     ],
 )
-async def test_member_gate_admits_only_authenticated_members_other_than_itself(security, node, reason):
+async def test_peer_access_check_admits_only_authenticated_members_other_than_itself(security, node, reason):
     gate = MemberGate(NodeId("me"), {N1}.__contains__, security)
     objection = gate.objection(holder(("DNS", "n1")), node)
     assert objection is None if reason is None else reason in objection
@@ -128,7 +128,7 @@ async def test_call_claiming_a_non_member_name_gets_permission_denied():
 
 
 @pytest.mark.anyio
-async def test_member_gate_counts_and_logs_rejections_with_a_custom_reason(caplog):
+async def test_peer_access_check_counts_and_logs_rejections_with_a_custom_reason(caplog):
     gate = MemberGate(None, {N1}.__contains__)
     assert gate.objection(Peer(HERE), N1) is None
     error = gate.refusal(Peer(HERE), "it is Sunday")
@@ -137,7 +137,7 @@ async def test_member_gate_counts_and_logs_rejections_with_a_custom_reason(caplo
 
 
 @pytest.mark.anyio
-async def test_member_gate_applies_the_authorize_hook_and_allows_all_without_one():
+async def test_peer_access_check_applies_the_authorize_hook_and_allows_all_without_one():
     security = ClusterSecurity(authorize=lambda what: None if what == "fine" else "not at night")
     gate = MemberGate(N1, lambda node: True, security)
     assert gate.authorize("fine", Peer(HERE)) is None
@@ -158,7 +158,7 @@ async def test_raising_authorize_hook_denies_without_leaking_its_message(caplog)
     assert not MemberGate(N1, lambda node: True, ClusterSecurity()).authorizes
 
 
-def test_allow_hook_overrides_the_directory_in_deciding_membership():
+def test_custom_membership_callback_overrides_the_node_directory():
     me = NodeId("me")
     for security in (None, ClusterSecurity()):
         gate = MemberGate(me, {N1}.__contains__, security)
@@ -167,7 +167,7 @@ def test_allow_hook_overrides_the_directory_in_deciding_membership():
     assert [gate.includes(node) for node in (me, N1, N2)] == [True, False, True]
 
 
-def test_server_certificate_must_name_the_node_only_if_tls_is_the_sole_proof():
+def test_server_certificate_must_name_the_node_only_if_tls_is_the_only_authentication():
     n1, shop = holder(("DNS", "n1")), holder(("DNS", "shop"))
     tls = TlsConfig()
     assert [ClusterSecurity(tls=tls).accepts(server, N1) for server in (n1, shop)] == [True, False]

@@ -39,7 +39,7 @@ def channel_as(name, member):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("metadata", [{}, {"orbit-sent-on-by": "reports"}, {"orbit-sent-on-by": "a"}])
-async def test_embedded_key_space_authorizes_a_client_that_sends_the_forwarding_header(tmp_path, metadata):
+async def test_forwarding_header_does_not_let_a_client_bypass_kv_store_authorization(tmp_path, metadata):
     authority, keyspace = Authority(), Keyspace()
     own, client = (
         TlsConfig(
@@ -112,7 +112,7 @@ async def test_node_follows_an_unlisted_leader_only_after_its_own_leader_is_sile
                 assert (await stub.append_entries(request, metadata=metadata)).success
 
 
-async def test_open_actor_stream_of_a_removed_node_becomes_a_client_stream():
+async def test_removed_node_loses_member_privileges_on_its_open_actor_stream():
     class Call:
         peer, message_size = Peer(("10.0.0.1", 4_711)), 50
 

@@ -102,7 +102,7 @@ async def test_client_rejects_a_server_that_does_not_know_the_cluster_secret():
         assert "does not know the secret of the cluster" in await refusal(channel)
 
 
-async def test_server_without_membership_service_is_rejected_unless_networks_are_trusted():
+async def test_server_without_the_cluster_secret_handshake_is_rejected_unless_networks_are_trusted():
     async with Visitors().channel(secured(OLD)) as channel:
         assert "needs security.service among its services" in await refusal(channel)
     async with Visitors().channel(secured(OLD, trusted=["10.0.0.0/8"])) as channel:

@@ -363,7 +363,7 @@ async def test_node_keeps_working_when_etcd_authentication_is_enabled():
                 node._client._token = "expired"
 
 
-async def test_owners_are_found_under_the_nospace_alarm():
+async def test_etcd_nospace_alarm_allows_actor_owner_lookups_but_not_new_placements():
     async with etcd() as servers, resolver(servers, info("a", "Account")) as node:
         await node.resolve_addressable(actor("ann"))
         async with Channel(servers[0].endpoint) as channel, resolver(servers) as client:
@@ -375,7 +375,7 @@ async def test_owners_are_found_under_the_nospace_alarm():
                 await client.resolve_addressable(actor("bob"))
 
 
-async def test_quiet_watch_gets_progress_responses(monkeypatch):
+async def test_idle_etcd_watch_gets_progress_responses_and_needs_no_resync(monkeypatch):
     """Without them the resolver takes etcd for dead, and reads everything again."""
     async with etcd() as servers:
         client, responses = resolver(servers, settings=replace(FAST, lease=6)), []

@@ -105,7 +105,7 @@ async def test_node_can_register_again_after_its_resolver_is_cancelled_at_any_po
         await at_every_checkpoint(enter, stride=1.1)
 
 
-async def test_cancelled_status_change_is_published_with_the_next_keepalive():
+async def test_cancelled_node_status_change_is_published_with_the_next_keepalive():
     async with etcd() as [server]:
         async with (
             EtcdNodeResolver([server.endpoint], settings=FAST) as onlooker,

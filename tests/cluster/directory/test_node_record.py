@@ -86,7 +86,7 @@ def test_registering_a_node_with_a_unix_address_is_rejected():
 
 
 @pytest.mark.anyio
-async def test_membership_lookup_allows_all_if_unsupported_and_none_if_it_raises():
+async def test_directory_without_a_membership_check_admits_all_nodes_and_a_failing_check_admits_none():
     known, unknown = N1.id, NodeId("n2")
     assert [Lookup(StaticNodeResolver([N1])).knows(node) for node in (known, unknown)] == [True, False]
     assert Lookup(object()).knows(unknown)

@@ -86,7 +86,7 @@ async def test_fencing_tokens_keep_growing_after_a_clock_rollback_and_a_restore(
         assert tokens == sorted(set(tokens))
 
 
-async def test_frequent_claims_write_the_fencing_offset_once_a_second():
+async def test_frequent_actor_activations_write_the_fencing_token_base_to_etcd_once_a_second():
     async with directory() as (members, resolver), resolver("a") as node:
         for number in range(20):
             await activate(node, str(number))
@@ -94,7 +94,7 @@ async def test_frequent_claims_write_the_fencing_offset_once_a_second():
         assert members.etcd.store.keys[b"/orbit/default/fence"].version == 3
 
 
-async def test_fencing_tokens_stay_revisions_while_an_older_node_is_registered():
+async def test_fencing_tokens_equal_etcd_revisions_while_a_node_of_an_older_release_is_registered():
     async with directory() as (members, resolver):
         store = members.etcd.store
         lease = store.grant(LEASE, 0, anyio.current_time())
@@ -107,7 +107,7 @@ async def test_fencing_tokens_stay_revisions_while_an_older_node_is_registered()
 
 
 @pytest.mark.parametrize("junk", [b"", b"-5", b"text", b"9" * 30])
-async def test_invalid_fencing_offset_in_etcd_is_replaced(junk):
+async def test_invalid_fencing_token_base_in_etcd_is_replaced(junk):
     async with directory() as (members, resolver), resolver("a") as node:
         before = await activate(node)
         members.etcd.store.put(PutRequest(key=b"/orbit/default/fence", value=junk))
@@ -129,7 +129,7 @@ async def test_running_client_finds_nodes_that_registered_again(writes):
 
 
 @pytest.mark.parametrize("claimed_after_backup", [False, True])
-async def test_node_ends_its_incarnation_if_the_backup_lacks_a_claim(claimed_after_backup):
+async def test_node_gives_up_its_actors_if_etcd_is_restored_without_one_of_its_ownership_keys(claimed_after_backup):
     """The backup has the node's lease, so nothing else would stop it while the actor is placed a second time."""
     async with directory() as (members, resolver), resolver("a") as node:
         await activate(node, "ann")

@@ -46,7 +46,7 @@ async def test_draining_a_node_reassigns_only_its_own_actors():
     assert directory.others() == (NodeId("b"),)
 
 
-async def test_missing_host_is_retryable_only_if_an_eligible_node_may_return():
+async def test_actor_placement_failure_is_retryable_only_if_an_eligible_node_may_return():
     here = NodeInfo(NodeId("d"), "d", 1, NodeCapabilities(("Ghost",)))
     nodes = [NODES[0], here]
     directory = StaticNodeResolver(nodes, local=here.id, placement=lambda reference, _: str(reference.key) != "lost")
@@ -74,7 +74,7 @@ async def test_adding_or_removing_a_node_updates_cached_placements_immediately()
     assert owners(directory) | {long: directory.cached_owner(long)} == before
 
 
-async def test_disowned_actor_is_placed_elsewhere_until_the_node_is_active_again():
+async def test_actor_rejected_by_its_node_is_placed_elsewhere_until_that_node_is_active_again():
     directory, key = StaticNodeResolver(NODES), KEYS[0]
     first = directory.cached_owner(key)
     directory.disowned(key, first)

@@ -248,11 +248,11 @@ def nested(success=(), failure=(), compare=()):
         ([nested([delete(b"a")]), put(b"a")], "duplicate key"),
     ],
 )
-def test_invalid_transaction_is_rejected_in_either_branch(operations, reason):
+def test_invalid_etcd_txn_is_rejected_in_either_branch(operations, reason):
     for request in (TxnRequest(success=operations), TxnRequest(failure=operations)):
         with pytest.raises(GRPCError, match=reason):
             check_txn(request)
 
 
-def test_both_branches_of_a_nested_transaction_may_write_one_key():
+def test_both_branches_of_a_nested_etcd_txn_may_write_one_key():
     assert check_txn(TxnRequest(success=[nested([put(b"a")], [put(b"a")]), delete(b"c", b"b"), put(b"c")])) is None

@@ -48,7 +48,7 @@ def filled(keyspace, value=b"v"):
 
 
 @pytest.mark.parametrize("request_", DELETIONS.values(), ids=DELETIONS)
-def test_deletion_and_its_compaction_take_bounded_steps(request_):
+def test_large_kv_range_delete_and_its_compaction_run_in_bounded_batches(request_):
     keyspace = filled(Keyspace())
     versions, left = keyspace.versions, [COUNT]
     left += [versions.count(b"", None) for _ in keyspace._apply_steps(1, encode_request(request_))]
@@ -59,7 +59,7 @@ def test_deletion_and_its_compaction_take_bounded_steps(request_):
     assert sorted(stored) == [1, 501, 1_501, 2_501, 3_501, 4_501]
 
 
-def test_snapshot_and_direct_read_see_no_partial_deletion():
+def test_kv_snapshot_and_read_never_see_a_partly_applied_range_delete():
     keyspace, copy = filled(Keyspace()), Keyspace()
     steps = keyspace._apply_steps(1, encode_request(DELETE))
     next(steps)
@@ -74,7 +74,7 @@ def test_snapshot_and_direct_read_see_no_partial_deletion():
     )
 
 
-def test_keyspace_subclass_that_overrides_apply_is_not_applied_stepwise():
+def test_kv_store_subclass_that_overrides_apply_disables_incremental_apply():
     class Audited(Keyspace):
         def apply(self, index, command):
             return super().apply(index, command)

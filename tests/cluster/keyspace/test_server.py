@@ -302,7 +302,7 @@ async def test_write_through_a_follower_does_not_wait_for_a_tick():
         assert anyio.current_time() - start < 0.5  # a tick is 0.1 s
 
 
-async def test_follower_that_stays_behind_times_out_but_renews_leases():
+async def test_lagging_kv_follower_times_out_writes_but_still_renews_leases():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         lease, kv = LeaseStub(cluster["b"].channel), KvStub(cluster["b"].channel)
         await lease.lease_grant(LeaseGrantRequest(id=1, ttl=100))

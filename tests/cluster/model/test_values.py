@@ -77,13 +77,13 @@ def test_lease_is_due_at_renew_at_and_expired_at_expires_at():
         assert "secret" not in repr(lease)
 
 
-def test_key_of_maps_str_int_and_none_to_distinct_key_types():
+def test_str_int_and_none_map_to_distinct_actor_key_types():
     assert (key_of("a"), key_of(5), key_of(None)) == (StringKey("a"), Int64Key(5), NoKey())
     assert key_of(Int32Key(5)) == Int32Key(5) != Int64Key(5)
     assert str(Int64Key(42)) == str(StringKey("42")) == "42"
 
 
-def test_key_from_text_gives_a_string_key_except_for_no_key():
+def test_actor_key_parsed_from_text_is_a_string_key_except_for_the_keyless_marker():
     assert key_from_text("no-key") == NoKey() == key_from_text(str(NoKey()))
     assert key_from_text(str(Int64Key(42))) == StringKey("42")
 
@@ -103,7 +103,7 @@ def test_node_capabilities_deduplicate_types_and_copy_tags():
 
 
 @pytest.mark.parametrize("name", [REFERENCE, NODE, TransactionId.generate(NODE)], ids=lambda name: type(name).__name__)
-def test_cached_hash_is_not_copied_or_pickled(name):
+def test_cached_hash_of_an_identifier_is_not_copied_or_pickled(name):
     """String hashes differ between processes."""
     found = {name: "found"}
     for twin in (copy.copy(name), copy.deepcopy(name), pickle.loads(pickle.dumps(name)), replace(name)):

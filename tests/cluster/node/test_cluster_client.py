@@ -51,7 +51,7 @@ async def test_client_reaches_all_actors_through_one_reachable_node():
 
 
 @pytest.mark.slow
-async def test_client_learns_the_owners_and_survives_a_drain():
+async def test_cluster_client_caches_actor_locations_and_keeps_working_while_a_node_drains():
     async with cluster_of("ab") as (a, b), connect([a.address, b.address]) as cluster:
         invoker = cluster._node._invoker
         await until(lambda: len(invoker._responding) == 2)
@@ -87,7 +87,7 @@ async def test_unreachable_cluster_is_a_timeout_that_names_the_cause():
 
 
 @pytest.mark.parametrize("targets", ["", "a:1,,b:2", [], None, [7001]])
-def test_invalid_targets_are_rejected(targets):
+def test_cluster_client_rejects_invalid_node_addresses(targets):
     for function in (connect, sync.connect):
         with pytest.raises(ConfigurationError, match="the addresses of nodes"):
             function(targets)

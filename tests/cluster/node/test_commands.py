@@ -104,7 +104,7 @@ def test_tx_command_lists_shows_and_resolves_in_doubt_transactions(operated, cap
     assert (left["transaction_id"], left["role"], left["actors"]) == (second, "participant", ["Purse/ann-4"])
 
 
-def test_tx_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypatch):
+def test_tx_command_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypatch):
     monkeypatch.setattr("orbit_net._cluster.node.operator_service._MAX_TRANSACTIONS", 1)
     for number in (8, 9):
         identity = TransactionId(f"{number}f2a0000-0000-4000-8000-000000000000", NodeId("lost"), number)
@@ -150,7 +150,7 @@ def test_invoke_command_prints_the_result_for_named_or_positional_arguments(oper
     assert capsys.readouterr().out == "2\n5\n"
 
 
-def test_invoke_reads_a_file_or_standard_input(operated, capsys, tmp_path, monkeypatch):
+def test_invoke_command_reads_arguments_from_a_file_or_stdin(operated, capsys, tmp_path, monkeypatch):
     file = tmp_path / "arguments.json"
     file.write_text('{"text": "Zoë"}\n', "utf-8-sig")
     with file.open() as opened:
@@ -184,7 +184,7 @@ def test_invoke_command_names_the_pending_method_while_waiting_and_on_timeout(op
 
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
 @pytest.mark.slow
-def test_invoke_and_status_print_in_any_encoding(encoding, operated, monkeypatch):
+def test_invoke_and_status_commands_work_with_any_stdout_encoding(encoding, operated, monkeypatch):
     monkeypatch.setattr(sys, "stdout", output := io.TextIOWrapper(io.BytesIO(), encoding))
     as_in_an_ascii_locale = '["Zoë 文"]'.encode().decode("ascii", "surrogateescape")
     assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "say", as_in_an_ascii_locale]) == 0

@@ -239,7 +239,7 @@ def load(tmp_path, monkeypatch):
         ("node.name", "a", "a"),
     ],
 )
-def test_usual_spellings_are_accepted_in_variables_and_files(key, text, value, tmp_path):
+def test_common_spellings_of_config_values_are_accepted_in_environment_and_files(key, text, value, tmp_path):
     for ending in ("", "\r", "\n"):
         assert read_settings(None, {KEYS[key].variable: text + ending}, {}).keys[key].value == value
     (tmp_path / "a.toml").write_text(f"{key} = '{text}'")
@@ -276,7 +276,7 @@ def test_malformed_config_value_gives_one_short_error(text, variables, error, lo
     assert len(mistake.text) < 250
 
 
-def test_many_unknown_keys_give_the_first_errors_and_a_count(load):
+def test_config_with_many_unknown_keys_reports_the_first_20_and_counts_the_rest(load):
     with pytest.raises(ConfigurationMistakes) as caught:
         load(NODE + "".join(f"k{number} = 1\n" for number in range(1_500)))
     texts = [mistake.text for mistake in caught.value.mistakes]
@@ -302,7 +302,9 @@ def test_tilde_in_the_data_path_expands_to_the_home_folder(load, tmp_path):
     ("literal", "text", "variables"),
     [("~/x", f"{NODE}data = '~/x'", {}), ("~/x", NODE, {"NODE_DATA": "~/x"}), ("x\r", NODE, {"NODE_DATA": "x\r"})],
 )
-def test_a_data_folder_that_an_earlier_release_created_stays_in_use(literal, text, variables, load, tmp_path, caplog):
+def test_data_folder_created_at_an_unexpanded_path_by_an_earlier_release_stays_in_use(
+    literal, text, variables, load, tmp_path, caplog
+):
     (tmp_path / literal).mkdir(parents=True)
     assert (tmp_path / literal).samefile(load(text, **variables).folder)
     assert "exists as written" in caplog.text

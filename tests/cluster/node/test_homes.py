@@ -143,7 +143,7 @@ async def test_adding_a_node_preserves_all_transactional_state(tmp_path):
 
 @slow
 @pytest.mark.parametrize("lost", ["b", "b/transactions"])
-async def test_node_without_its_log_refuses_its_accounts_until_the_log_is_back(tmp_path, capsys, lost):
+async def test_node_that_lost_its_2pc_log_aborts_transactions_until_the_log_is_restored(tmp_path, capsys, lost):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         await nodes.fill("a")
@@ -169,7 +169,9 @@ async def test_node_without_its_log_refuses_its_accounts_until_the_log_is_back(t
 
 
 @pytest.mark.parametrize(("option", "balance"), [("", INITIAL), ("--backup saved", INITIAL + 5)])
-async def test_accepted_loss_resets_only_the_lost_accounts(tmp_path, capsys, option, balance):
+async def test_accept_loss_command_resets_only_the_state_of_the_node_that_lost_its_log(
+    tmp_path, capsys, option, balance
+):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         await nodes.fill("a")
@@ -187,7 +189,7 @@ async def test_accepted_loss_resets_only_the_lost_accounts(tmp_path, capsys, opt
 
 
 @slow
-async def test_participant_that_lost_its_log_fails_a_commit_without_refusing_it(tmp_path):
+async def test_2pc_participant_that_lost_its_log_fails_a_commit_with_a_non_final_error(tmp_path):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         [actor, *_], identity = nodes.stored_on("b"), TransactionId.generate(NodeId("a"))
@@ -229,7 +231,7 @@ async def test_member_can_be_removed_only_by_moving_its_transactional_state(tmp_
 
 @slow
 @pytest.mark.parametrize("step", ["export", "add", "commit", "answer"])
-async def test_interrupted_shard_move_finishes_after_a_restart(tmp_path, monkeypatch, step):
+async def test_interrupted_2pc_shard_move_finishes_after_a_restart(tmp_path, monkeypatch, step):
     """Each step fails after its effect, as if the node had crashed there."""
     owner, name, applies = {
         "export": (Custody, "export", lambda self: True),
@@ -260,7 +262,7 @@ async def test_interrupted_shard_move_finishes_after_a_restart(tmp_path, monkeyp
 
 
 @slow
-async def test_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsys):
+async def test_2pc_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsys):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         await nodes.fill("a")
@@ -272,7 +274,9 @@ async def test_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsys):
 
 @slow
 @pytest.mark.parametrize("command", ["members remove @ b", "backup @ saved"])
-async def test_in_doubt_vote_blocks_backup_and_removal_and_the_node_resumes(tmp_path, monkeypatch, capsys, command):
+async def test_in_doubt_transaction_fails_backup_and_member_removal_and_the_node_keeps_serving(
+    tmp_path, monkeypatch, capsys, command
+):
     monkeypatch.setattr("orbit_net._cluster.node.homes_service._DRAIN", 0.05)
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
@@ -284,7 +288,7 @@ async def test_in_doubt_vote_blocks_backup_and_removal_and_the_node_resumes(tmp_
         assert set(await nodes.balances("a")) == {INITIAL}
 
 
-async def test_calls_that_change_or_copy_state_need_an_operator_or_a_node(tmp_path, monkeypatch):
+async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credentials(tmp_path, monkeypatch):
     async with running(tmp_path, '[security]\nsecrets = ["0123456789abcdef"]\n') as nodes:
         await nodes.ready("ab")
         await nodes.fill("a")
@@ -306,7 +310,7 @@ async def test_calls_that_change_or_copy_state_need_an_operator_or_a_node(tmp_pa
 
 
 @slow
-async def test_secured_node_outside_raft_is_a_member_until_it_has_handed_over_its_shards(tmp_path):
+async def test_node_removed_from_raft_stays_authorized_until_it_hands_over_its_2pc_shards(tmp_path):
     async with running(tmp_path, RAFT + '[security]\nsecrets = ["0123456789abcdef"]\n') as nodes:
         await nodes.ready("abc")
         await nodes.fill("a")
@@ -323,7 +327,7 @@ async def test_secured_node_outside_raft_is_a_member_until_it_has_handed_over_it
 
 
 @slow
-async def test_cluster_without_participants_needs_no_shards_for_backup_or_removal(tmp_path, capsys):
+async def test_cluster_without_2pc_participants_allows_backup_and_member_removal_after_data_loss(tmp_path, capsys):
     async with running(tmp_path) as nodes:
         nodes.participants = False
         await nodes.ready("abc")
@@ -341,7 +345,7 @@ async def test_cluster_without_participants_needs_no_shards_for_backup_or_remova
 
 
 @slow
-async def test_restored_cluster_has_no_shards_until_it_gets_participants(tmp_path):
+async def test_restored_cluster_assigns_no_shards_until_2pc_participants_are_registered(tmp_path):
     async with running(tmp_path) as nodes:
         nodes.participants = False
         await nodes.ready("ab")
@@ -359,7 +363,7 @@ async def test_restored_cluster_has_no_shards_until_it_gets_participants(tmp_pat
 
 
 @slow
-async def test_shards_are_kept_while_the_program_registers_no_participants(tmp_path):
+async def test_2pc_state_survives_a_restart_with_no_participants_registered(tmp_path):
     async with running(tmp_path) as nodes:
         await nodes.ready("abc")
         await nodes.fill("a")
@@ -460,7 +464,7 @@ async def test_custom_state_machine_survives_restore_and_force_new_cluster(tmp_p
         assert await nodes.cli("members force-new-cluster --config b.toml") == 1, "it is running"
 
 
-async def test_transaction_waits_for_a_backup_and_resumes_when_the_caller_disappears(tmp_path):
+async def test_transaction_blocked_by_a_backup_resumes_when_the_backup_client_cancels(tmp_path):
     async with running(tmp_path) as nodes, anyio.create_task_group() as tasks:
         await nodes.ready("a")
         async with Channel(nodes.at["a"]) as channel, HomesServiceStub(channel).backup() as stream:
@@ -504,7 +508,7 @@ async def test_node_does_not_start_from_an_unfinished_restore(tmp_path):
         await OrbitNode(config).open()
 
 
-def test_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypatch):
+def test_2pc_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypatch):
     with monkeypatch.context() as patch, closing(RecordStore(tmp_path)) as store:
         patch.setattr("orbit_net._cluster.homes.store._FORMAT", 2)
         assert store.load() == Record(fresh=True)
@@ -513,7 +517,7 @@ def test_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypa
 
 
 @slow
-async def test_peer_of_an_older_release_blocks_only_the_removal_of_shard_owners(tmp_path, capsys):
+async def test_node_of_an_older_release_blocks_only_the_removal_of_members_that_own_2pc_shards(tmp_path, capsys):
     async with running(tmp_path) as nodes, Server([]) as earlier_release:
         await earlier_release.listen(nodes.at["c"])
         await nodes.ready("ab", "abc")

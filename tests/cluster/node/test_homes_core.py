@@ -44,14 +44,14 @@ def serves(node):
     return node.failure() is None and node.pending() is None
 
 
-def test_empty_nodes_found_a_cluster_only_when_all_peers_have_answered():
+def test_empty_nodes_create_the_2pc_shard_map_only_after_all_peers_respond():
     a, b = meet(core("a", 10), core("b", 20))
     assert "waits for an answer from c" in a.pending()
     nodes = meet(a, b, core("c", 30))
     assert [(serves(node), node.owned) for node in nodes] == [(True, {A}), (True, {B}), (True, {C})]
 
 
-def test_empty_node_waits_until_another_has_recorded_its_log():
+def test_new_node_serves_transactions_only_after_a_peer_has_recorded_its_log_id():
     a, b = core("a", 10, "ab"), core("b", 20, "ab")
     tell(b, a)
     assert "waits for another node" in a.pending()
@@ -61,7 +61,7 @@ def test_empty_node_waits_until_another_has_recorded_its_log():
 
 
 @pytest.mark.parametrize("keeps_record", [False, True])
-def test_node_with_a_replaced_log_reports_its_shard_as_lost(keeps_record):
+def test_node_with_a_replaced_2pc_log_reports_its_shard_as_lost(keeps_record):
     a, b, _ = founded()
     wiped = core("b", 21, record=b.record if keeps_record else None)
     meet(a, wiped)
@@ -70,7 +70,7 @@ def test_node_with_a_replaced_log_reports_its_shard_as_lost(keeps_record):
     assert serves(meet(a, b)[1]), "the old folder is accepted when it comes back"
 
 
-def test_two_wiped_nodes_do_not_bootstrap_a_second_shard_map():
+def test_two_wiped_nodes_do_not_bootstrap_a_second_2pc_shard_map():
     _, _, c = founded()
     a, b = meet(core("a", 11), core("b", 21))
     assert not serves(a)
@@ -78,7 +78,7 @@ def test_two_wiped_nodes_do_not_bootstrap_a_second_shard_map():
     assert (a.lost, b.lost, c.lost) == ({A}, {B}, set())
 
 
-def test_old_folder_is_rejected_after_its_loss_was_accepted():
+def test_old_data_folder_cannot_serve_its_shard_after_the_operator_accepted_its_loss():
     a, old, _ = founded()
     _, new = meet(a, core("b", 21))
     new.record = new.claim(new.record, new.lost)
@@ -88,7 +88,7 @@ def test_old_folder_is_rejected_after_its_loss_was_accepted():
     assert old.lost == {B}
 
 
-def test_node_restored_from_before_a_shard_move_reports_that_shard_as_lost():
+def test_node_restored_from_before_a_2pc_shard_move_reports_that_shard_as_lost():
     a, b, _ = founded()
     before = b.record
     b.record = b.claim(b.record, [C])
@@ -98,19 +98,19 @@ def test_node_restored_from_before_a_shard_move_reports_that_shard_as_lost():
     assert b.lost == {C}
 
 
-def test_node_recovers_a_lost_shard_map_from_its_peers():
+def test_node_recovers_a_lost_2pc_shard_map_from_its_peers():
     a, _, _ = founded()
     _, b = meet(a, core("b", 20, "ab", fresh=False, used=True))
     assert (serves(b), b.owned) == (True, {B})
 
 
-def test_added_node_adopts_the_shard_map_and_owns_no_shard():
+def test_added_node_adopts_the_2pc_shard_map_and_owns_no_shard():
     a, _, _ = founded()
     _, d = meet(a, core("d", 40, "abcd", joins=True))
     assert (serves(d), d.owned, d.view.homes.keys()) == (True, set(), {A, B, C})
 
 
-def test_upgraded_nodes_serve_immediately_and_record_their_shards_gradually():
+def test_upgraded_nodes_serve_transactions_before_the_shard_map_is_complete():
     a = core("a", 10, fresh=False, used=True)
     assert serves(a)
     a.views |= {B: None, C: None}
@@ -122,12 +122,12 @@ def test_upgraded_nodes_serve_immediately_and_record_their_shards_gradually():
     assert wiped.lost == {C}
 
 
-def test_empty_node_among_upgraded_nodes_reports_its_shard_as_lost():
+def test_wiped_node_in_a_freshly_upgraded_cluster_reports_its_2pc_shard_as_lost():
     a, b = meet(core("a", 10, "ab", fresh=False, used=True), core("b", 21, "ab"))
     assert (serves(a), b.lost) == (True, {B})
 
 
-def test_joining_node_does_not_guess_the_shards_of_an_earlier_release():
+def test_joining_node_waits_for_older_peers_to_be_upgraded_before_taking_a_shard_map():
     d = core("d", 40, "ad", joins=True)
     d.views[A] = None
     d.record = d.advance(d.peers)
@@ -147,7 +147,7 @@ def test_nodes_restored_from_different_backups_are_reported_as_a_conflict():
     assert "do not come from the same restore" in a.failure()
 
 
-def test_two_claims_to_one_shard_at_the_same_version_are_a_conflict():
+def test_two_nodes_claiming_one_2pc_shard_at_the_same_version_report_a_conflict():
     a, b, _ = founded()
     for node in (a, b):
         node.record = node.claim(node.record, [C])
@@ -156,13 +156,13 @@ def test_two_claims_to_one_shard_at_the_same_version_are_a_conflict():
 
 
 @pytest.mark.parametrize(("log_id", "fresh"), [(MEMORY, False), (20, True)])
-def test_in_memory_node_keeps_its_shard_after_a_restart_or_a_move_to_disk(log_id, fresh):
+def test_in_memory_node_keeps_its_2pc_shard_after_a_restart_or_a_move_to_disk(log_id, fresh):
     a, _ = meet(core("a", 10, "ab"), core("b", MEMORY, "ab", fresh=False))
     _, b = meet(a, core("b", log_id, "ab", fresh=fresh))
     assert (serves(b), b.owned) == (True, {B})
 
 
-def test_single_node_keeps_its_shard_under_a_new_name():
+def test_single_node_keeps_its_2pc_shard_under_a_new_name():
     a = core("a", 10, "a")
     renamed = core("b", 10, "b", record=a.advance(a.peers))
     renamed.record = renamed.advance(renamed.peers)
@@ -172,13 +172,13 @@ def test_single_node_keeps_its_shard_under_a_new_name():
 @pytest.mark.parametrize(
     "key", [StringKey("x"), StringKey("7"), StringKey("no-key"), NoKey(), Int32Key(-7), Int64Key(7), Int64Key(2**62)]
 )
-def test_participant_accepts_the_shard_that_the_coordinator_chooses(key):
+def test_2pc_coordinator_and_participant_agree_on_the_shard_of_an_actor(key):
     shards = [NodeId(f"n{number}") for number in range(50)]
     actor = AddressableReference("Account", key)
     assert choose(actor, shards) in shards_of(as_text(actor), shards)
 
 
-def test_shard_merge_keeps_the_owners_state_and_rejects_ambiguous_keys():
+def test_merging_2pc_shards_keeps_each_owners_actor_state_and_rejects_ambiguous_keys():
     actors = [AddressableReference("Account", StringKey(str(number))) for number in range(50)]
     ours, theirs, both = (next(x for x in actors if shards_of(x, [A, B]) == want) for want in ({A}, {B}, {A, B}))
     sides = {"ours": {A}, "theirs": {B}, "shards": [A, B]}
@@ -190,7 +190,7 @@ def test_shard_merge_keeps_the_owners_state_and_rejects_ambiguous_keys():
         merge_states({both: "1"}, {both: "1"}, **sides)
 
 
-def test_states_and_history_survive_encoding_in_chunks():
+def test_2pc_participant_state_and_history_round_trip_through_chunked_encoding():
     actor = AddressableReference("Account", StringKey("a\nb"))
     stored = Stored({actor: '"%s"' % ("é" * 70_000)}, (), ((actor, TransactionId.generate(A)),), {(B, 7): 3})
     chunks = list(encode_states(stored))

@@ -138,7 +138,7 @@ async def test_slow_method_during_a_drain_delays_only_its_own_actor(tmp_path, ca
         assert await nodes.add(slow) == ("a3" if finishes else "a2")
 
 
-async def test_status_shows_a_slow_turn(tmp_path):
+async def test_node_status_lists_a_long_running_actor_method(tmp_path):
     async with running("a", tmp_path, actors={"slow_turn": 0.01}) as nodes, anyio.create_task_group() as tasks:
         tasks.start_soon(partial(nodes.add, "stuck", wait=True))
         await eventually(nodes["a"].actors.actors.slow_turns)

@@ -28,7 +28,7 @@ def test_the_web_protocols_are_off_unless_enabled():
     assert load(web={"enabled": True, **paths}).web == WebSettings(**paths)
 
 
-def test_an_invalid_origin_is_reported_with_its_key():
+def test_invalid_cors_origin_is_reported_with_its_config_key():
     with pytest.raises(ConfigurationError, match=r"web\.cors_origins is .*a\.example/"):
         load(web={"enabled": True, "cors_origins": ["https://a.example/"]})
 

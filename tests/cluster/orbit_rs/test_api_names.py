@@ -145,7 +145,7 @@ def test_orbit_rs_module_defines_only_two_classes_and_reexports_the_rest():
     assert own == ["AppendEntriesRequest", "VoteRequest"]
 
 
-def test_every_name_in_the_documented_table_can_be_imported():
+def test_every_name_in_the_orbit_rs_migration_guide_can_be_imported():
     page = (Path(__file__).parents[3] / "docs" / "migration" / "orbit-rs.md").read_text("utf-8")
     rows = [line.split(" | ") for line in page.partition("## Names")[2].partition("\n## ")[0].splitlines()]
     names = {name for row in rows if len(row) == 3 for name in re.findall(r"`(\w+)", row[1])}
@@ -153,7 +153,7 @@ def test_every_name_in_the_documented_table_can_be_imported():
     assert (names | {"StateKind", "VoteKind"}) - set(orbit_rs.__all__) == set()
 
 
-def test_ids_in_messages_equal_the_node_id_and_its_text():
+def test_sender_ids_in_raft_messages_compare_equal_to_the_node_id_and_its_string():
     for name in (
         messages.VoteRequest(1, str(NODE), "", 0, 0).candidate_id,
         messages.VoteResponse(1, str(NODE), "", granted=True).voter_id,

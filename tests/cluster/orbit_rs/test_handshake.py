@@ -57,7 +57,7 @@ def asked(peer):
 
 
 @pytest.mark.anyio
-async def test_second_link_to_a_peer_without_handshake_support_does_not_wait():
+async def test_second_peer_connection_to_a_peer_without_handshake_support_does_not_wait():
     strangers = Strangers()
     invocation = Invocation(REFERENCE, "add", "[1]")
     async with OrbitRsNode() as peer:
@@ -109,14 +109,14 @@ async def test_peer_that_omits_a_required_handshake_receives_no_invocation(versi
 
 
 @pytest.mark.anyio
-async def test_link_with_a_skipped_handshake_sends_only_the_invocation():
+async def test_peer_connection_with_the_handshake_disabled_sends_only_the_actor_call():
     async with OrbitRsNode() as peer, node_with(peer, greetings={PEER: "skipped"}) as node:
         assert await node.ref("Ledger", "one").invoke("add", 1) == 1
         assert asked(peer) == (0, 1)
 
 
 @pytest.mark.anyio
-async def test_native_peer_is_awaited_beyond_the_handshake_wait():
+async def test_peer_that_advertises_handshake_support_is_not_treated_as_legacy_when_slow():
     """Its response headers announce that it supports the handshake."""
     settings = LinkSettings(timeout=10.0, greeting_wait=1e-9, backoff=FAST.backoff)
     async with cluster("n1", "c1", settings=settings) as ([node, caller], _):
@@ -245,6 +245,6 @@ async def test_keyword_arguments_are_ordered_by_the_method_signature_with_defaul
 @pytest.mark.parametrize(
     "settings", [{"greeting": "no"}, {"greetings": {PEER: "no"}}, {"greetings": []}, {"greeting_wait": 0}]
 )
-def test_invalid_link_handshake_settings_are_rejected(settings):
+def test_invalid_peer_connection_handshake_settings_are_rejected(settings):
     with pytest.raises(ConfigurationError, match="greeting"):
         LinkSettings(**settings)

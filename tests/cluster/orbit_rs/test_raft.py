@@ -48,7 +48,7 @@ async def test_two_native_nodes_commit_with_one_orbit_rs_member(version, caplog)
 
 @VERSIONS
 @pytest.mark.parametrize("theirs", ["x", "xy"])
-async def test_nothing_commits_without_a_majority_that_persists_a_log(theirs, version, caplog):
+async def test_raft_commits_nothing_unless_a_majority_has_a_durable_log(theirs, version, caplog):
     async with mixed("a", theirs, version) as (cluster, _):
         node = cluster["a"]
         stand(node.consensus)
@@ -128,7 +128,7 @@ async def test_raft_transport_without_run_and_send_is_rejected():
             await consensus.start(Trait())
 
 
-async def test_nodes_elect_and_commit_over_unary_rpcs_without_the_exchange_stream(monkeypatch):
+async def test_raft_nodes_elect_and_commit_over_unary_rpcs_without_the_streaming_rpc(monkeypatch):
     """The election starts with a pre-vote, as it does after a timeout."""
     monkeypatch.setattr(RaftService, "exchange", RaftConsensusBase.exchange)
     async with running("abc") as cluster:

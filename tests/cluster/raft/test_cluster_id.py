@@ -43,7 +43,7 @@ def pre_vote(net, name, *voters):
 
 
 @pytest.mark.parametrize("config", [CONFIG, replace(CONFIG, pre_vote=False)], ids=["pre-vote", "no pre-vote"])
-def test_empty_majority_waits_for_the_slower_survivor_and_gets_its_log(config):
+def test_wiped_raft_majority_waits_for_the_surviving_member_and_replicates_its_log(config):
     net = survivor_and_two_empty_nodes(config)
     pre_vote(net, "b", "c")
     assert net["b"].role is Role.PRE_CANDIDATE
@@ -53,7 +53,7 @@ def test_empty_majority_waits_for_the_slower_survivor_and_gets_its_log(config):
     assert [node.applied for node in net.nodes.values()] == [[b"precious"]] * 3
 
 
-def test_empty_node_that_has_seen_a_peers_log_never_bootstraps_a_cluster():
+def test_empty_raft_node_that_has_seen_a_peers_log_never_bootstraps_a_cluster():
     net = survivor_and_two_empty_nodes()
     pre_vote(net, "b", "a")
     net.isolate("a")
@@ -61,7 +61,7 @@ def test_empty_node_that_has_seen_a_peers_log_never_bootstraps_a_cluster():
     assert [net[name].log.last_index for name in "bc"] == [0, 0]
 
 
-def test_rejection_by_a_node_of_the_previous_release_prevents_bootstrap():
+def test_rejection_by_a_raft_node_of_the_previous_release_prevents_bootstrap():
     """It does not set ``has_log``."""
     net = survivor_and_two_empty_nodes()
     pre_vote(net, "b", "c")
@@ -69,7 +69,7 @@ def test_rejection_by_a_node_of_the_previous_release_prevents_bootstrap():
     assert net["b"].role is Role.PRE_CANDIDATE
 
 
-def test_cluster_starts_again_when_the_last_log_is_lost_too():
+def test_raft_cluster_bootstraps_again_after_every_member_loses_its_log():
     net = survivor_and_two_empty_nodes()
     net.tick(2 * ROUND, "b", "c")
     net.nodes["a"].wipe(Membership.of("abc"))
@@ -77,7 +77,7 @@ def test_cluster_starts_again_when_the_last_log_is_lost_too():
     assert net.leader().log.commit == 1
 
 
-def test_new_cluster_starts_as_soon_as_the_missing_node_is_reported_unreachable():
+def test_new_raft_cluster_starts_as_soon_as_the_missing_node_is_reported_unreachable():
     net = Net(3)
     net.found()
     net.isolate("c")
@@ -87,7 +87,7 @@ def test_new_cluster_starts_as_soon_as_the_missing_node_is_reported_unreachable(
     assert net["a"].role is Role.LEADER
 
 
-def test_listed_node_that_waits_to_be_added_does_not_prevent_bootstrap():
+def test_listed_raft_node_that_waits_to_be_added_does_not_prevent_bootstrap():
     net = Net(3)
     net.found()
     net.nodes["c"].wipe(Membership())

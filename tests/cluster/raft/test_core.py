@@ -189,7 +189,7 @@ def test_leader_steps_down_on_any_message_with_a_higher_term(message):
     assert net["a"].leader == ("b" if isinstance(message, AppendEntriesRequest) else None)
 
 
-def test_stale_term_request_is_rejected_with_the_current_term():
+def test_raft_stale_term_request_is_rejected_with_the_current_term():
     """§5.1: a request with a stale term is rejected; a stale answer is ignored."""
     node = alone(term=5)
     [answer] = step(node, AppendEntriesRequest(4, "b", "a", 0, 0, context=9))
@@ -737,7 +737,7 @@ def test_follower_catches_up_when_its_lost_inflight_entries_were_compacted(probi
     assert net["c"].log.commit == core.log.commit
 
 
-def test_lost_snapshot_is_resent_after_a_transport_report_or_a_timeout():
+def test_lost_raft_snapshot_is_resent_after_a_send_failure_or_a_timeout():
     """§7: by the report of the transport, or by its own patience."""
     for report in (True, False):
         net, core = compacted()
@@ -1155,7 +1155,7 @@ def test_raft_messages_expose_the_field_names_of_the_paper():
 
 
 @pytest.mark.parametrize(("data", "pieces"), [(b"state", [b"state"]), (b"", [])])
-def test_snapshot_data_given_as_bytes_is_one_piece(data, pieces):
+def test_raft_snapshot_given_as_bytes_is_exposed_as_one_chunk(data, pieces):
     assert list(Snapshot(data=data).data) == pieces
 
 
@@ -1190,7 +1190,7 @@ def test_message_with_an_implausibly_high_term_is_dropped_and_counted(kind, term
     assert " 1>" in repr(node.core.refusals)
 
 
-def test_largest_plausible_term_jump_is_accepted():
+def test_raft_accepts_a_term_jump_exactly_at_the_sanity_limit():
     """An isolated node without pre-vote raises its term four times a second, possibly for years."""
     node = alone(term=3)
     [answer] = step(node, AppendEntriesRequest(3 + FURTHEST, "b", "a", 0, 0))

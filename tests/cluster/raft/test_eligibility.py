@@ -74,7 +74,7 @@ def yes(sender, match, *, keeps_log, context=0):
 
 
 @pytest.mark.parametrize("pre_vote", [False, True])
-def test_vote_from_a_member_without_a_log_is_not_counted(pre_vote):
+def test_vote_from_a_member_without_a_durable_raft_log_is_not_counted(pre_vote):
     a = stood() if not pre_vote else node()
     while pre_vote and a.core.role is not Role.PRE_CANDIDATE:
         a.core.tick()
@@ -86,7 +86,7 @@ def test_vote_from_a_member_without_a_log_is_not_counted(pre_vote):
     assert a.core.role is not role
 
 
-def test_vote_from_a_trusted_member_without_a_log_is_counted():
+def test_vote_from_a_trusted_member_without_a_durable_raft_log_is_counted():
     a = stood(replace(CONFIG, trusted=frozenset("x")))
     step(a, VoteResponse(1, "x", "a", True, keeps_log=False))
     assert a.core.role is Role.LEADER
@@ -94,7 +94,7 @@ def test_vote_from_a_trusted_member_without_a_log_is_counted():
 
 
 @pytest.mark.parametrize("trusted", ["", "x"])
-def test_candidate_without_a_log_gets_no_vote_unless_trusted(trusted):
+def test_candidate_without_a_durable_raft_log_gets_no_vote_unless_trusted(trusted):
     """Its term is still adopted, or it would never follow a leader again."""
     a = node(replace(CONFIG, trusted=frozenset(trusted)))
     [answer] = step(a, VoteRequest(4, "x", "a", 0, 0, keeps_log=False))
@@ -104,7 +104,7 @@ def test_candidate_without_a_log_gets_no_vote_unless_trusted(trusted):
 # --- acknowledgements ----------------------------------------------------------------------------
 
 
-def test_acknowledgement_from_a_member_without_a_log_does_not_commit():
+def test_acknowledgement_from_a_member_without_a_durable_raft_log_does_not_commit():
     a = led()
     index = a.core.propose(b"1")
     step(a, yes("x", index, keeps_log=False))
@@ -114,14 +114,14 @@ def test_acknowledgement_from_a_member_without_a_log_does_not_commit():
     assert a.core.log.commit == index
 
 
-def test_acknowledgement_from_a_trusted_member_without_a_log_commits():
+def test_acknowledgement_from_a_trusted_member_without_a_durable_raft_log_commits():
     a = led(replace(CONFIG, trusted=frozenset("x")))
     index = a.core.propose(b"1")
     step(a, yes("x", index, keeps_log=False))
     assert a.core.log.commit == index
 
 
-def test_member_without_a_log_cannot_confirm_a_read():
+def test_member_without_a_durable_raft_log_cannot_confirm_a_read():
     """It may have voted twice and elected another leader."""
     a = led()
     step(a, yes("b", 1, keeps_log=True))
@@ -133,7 +133,7 @@ def test_member_without_a_log_cannot_confirm_a_read():
     assert [read.token for read in a.core.ready().reads] == [7]
 
 
-def test_leader_steps_down_when_only_members_without_a_log_respond():
+def test_leader_steps_down_when_only_members_without_a_durable_raft_log_respond():
     a = led()
     for _ in range(3 * CONFIG.election_ticks):
         step(a, yes("x", 1, keeps_log=False))
@@ -142,7 +142,7 @@ def test_leader_steps_down_when_only_members_without_a_log_respond():
     assert a.core.role is not Role.LEADER
 
 
-def test_leader_keeps_replicating_to_a_member_without_a_log():
+def test_leader_keeps_replicating_to_a_member_without_a_durable_raft_log():
     a = led()
     for number in range(20):
         sent = a.core.propose(b"%d" % number)
@@ -151,7 +151,7 @@ def test_leader_keeps_replicating_to_a_member_without_a_log():
     assert a.core.progress["x"].next == sent + 1
 
 
-def test_leadership_is_not_handed_to_a_member_without_a_log():
+def test_leadership_is_not_handed_to_a_member_without_a_durable_raft_log():
     """It would never send an entry."""
     a = led()
     step(a, yes("x", 1, keeps_log=False))
@@ -159,7 +159,7 @@ def test_leadership_is_not_handed_to_a_member_without_a_log():
         a.core.transfer_leadership("x")
 
 
-def test_member_that_starts_persisting_a_log_is_resent_all_entries():
+def test_raft_member_that_starts_persisting_a_log_is_resent_all_entries():
     a = led()
     for number in range(3):
         a.core.propose(b"%d" % number)
@@ -173,7 +173,7 @@ def test_member_that_starts_persisting_a_log_is_resent_all_entries():
 
 
 @pytest.mark.parametrize("state", list(Replication))
-def test_uncounted_acknowledgement_frees_the_inflight_window_but_not_match(state):
+def test_raft_ack_from_a_non_durable_member_frees_the_inflight_window_but_keeps_match_index(state):
     progress = Progress(1, 3)
     if state is Replication.SNAPSHOT:
         progress.sent_snapshot(4)
@@ -192,7 +192,7 @@ def test_uncounted_acknowledgement_frees_the_inflight_window_but_not_match(state
 # --- no majority that keeps a log ----------------------------------------------------------------
 
 
-def test_requests_fail_naming_the_logless_members_when_quorum_is_impossible():
+def test_raft_requests_fail_naming_members_without_a_durable_log_if_quorum_is_impossible():
     a = stood(members="axy")
     with pytest.raises(NotLeader):
         a.core.propose(b"1")  # nothing is known of them yet
@@ -209,7 +209,7 @@ def test_requests_fail_naming_the_logless_members_when_quorum_is_impossible():
             verb()
 
 
-def test_callers_are_not_redirected_to_a_leader_without_a_log():
+def test_callers_are_not_redirected_to_a_leader_without_a_durable_raft_log():
     a = node()
     step(a, VoteRequest(1, "x", "a", 0, 0, keeps_log=False))
     step(a, AppendEntriesRequest(1, "x", "a", 0, 0))
@@ -254,7 +254,7 @@ def test_quorum_is_possible_only_while_most_voters_persist_a_log(voters, logless
 # --- on the wire ---------------------------------------------------------------------------------
 
 
-def test_raft_message_without_extension_fields_marks_its_sender_as_logless():
+def test_raft_message_without_extension_fields_implies_the_sender_has_no_durable_log():
     request = AppendEntriesRequest(1, "a", "x", 0, 0, (Entry(1, 1, b"1"),))
     acknowledgement = AppendEntriesResponseProto(term=1, success=True, follower_id="x", last_log_index=1)
     assert not append_response_from_proto(acknowledgement, "a", request).keeps_log
@@ -263,7 +263,7 @@ def test_raft_message_without_extension_fields_marks_its_sender_as_logless():
 
 
 @pytest.mark.parametrize("keeps_log", [False, True])
-def test_keeps_log_flag_round_trips_through_protobuf(keeps_log):
+def test_raft_durable_log_flag_round_trips_through_protobuf(keeps_log):
     vote = VoteRequest(1, "default:b", "a", 0, 0, keeps_log=keeps_log)
     assert vote_from_proto(vote_to_proto(vote), "a") == vote
     answer = VoteResponse(1, "default:b", "a", False, keeps_log=keeps_log)
@@ -280,13 +280,13 @@ def test_raft_config_trusted_accepts_only_node_ids():
 
 
 @pytest.mark.parametrize(("keeps_log", "role"), [(False, Role.LEADER), (True, Role.FOLLOWER)])
-def test_higher_term_deposes_the_leader_only_if_the_member_keeps_a_log(keeps_log, role):
+def test_higher_term_deposes_the_leader_only_if_the_member_keeps_a_durable_raft_log(keeps_log, role):
     leader = Net(3).elect("a")
     leader.step(AppendEntriesResponse(leader.term + 1, "c", "a", success=False, keeps_log=keeps_log))
     assert leader.role is role
 
 
-def test_proposal_is_dropped_after_a_heartbeat_from_a_logless_leader():
+def test_raft_proposal_is_dropped_while_the_leader_has_no_durable_log():
     core = Net(3)["a"]
     core.step(AppendEntriesRequest(5, "b", "a", 0, 0, keeps_log=False))
     with pytest.raises(ProposalDropped, match="leader b"):
@@ -491,7 +491,7 @@ def test_new_learner_counts_as_caught_up_only_after_a_heartbeat_round():
 
 
 @pytest.mark.parametrize("trusted", ["", "b"])
-def test_node_without_membership_votes_only_for_a_trusted_candidate(trusted):
+def test_raft_node_without_a_configuration_votes_only_for_an_explicitly_trusted_candidate(trusted):
     node = Node("a", Membership(), replace(CONFIG, trusted=frozenset(trusted)))
     node.wipe()
     node.core.step(VoteRequest(1, "b", "a", 0, 0))

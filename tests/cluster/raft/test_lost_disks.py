@@ -114,7 +114,7 @@ async def test_acknowledged_write_survives_the_loss_of_one_disk(tmp_path, caplog
     assert any(re.search("default:a: .*caught up.*: default:c", text) for text in said)
 
 
-async def test_node_with_a_corrupt_log_recovers_from_peers_with_replace_damaged(tmp_path):
+async def test_raft_node_set_to_replace_a_corrupt_log_recovers_from_its_peers(tmp_path):
     async with machines(tmp_path) as cluster:
         await cluster["a"].kv.put("x", 1)
         await cluster.stop("c")

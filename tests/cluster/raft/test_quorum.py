@@ -38,7 +38,7 @@ def quorums(membership):
 @pytest.mark.slow
 @given(members, st.dictionaries(names, st.integers(0, 9)))
 @settings(max_examples=60)
-def test_agreed_index_is_the_highest_that_some_quorum_has_reached(membership, values):
+def test_raft_quorum_index_is_the_highest_that_some_quorum_has_reached(membership, values):
     assert agreed(membership, values) == max(min(values.get(n, 0) for n in q) for q in quorums(membership))
 
 

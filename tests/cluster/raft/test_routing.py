@@ -57,7 +57,7 @@ def test_raft_responses_use_the_open_inbound_stream_and_requests_the_transport(r
     assert transport.sent[-1] is ANSWER
 
 
-def test_full_reply_queue_drops_further_responses():
+def test_full_raft_response_queue_drops_further_responses():
     """Raft resends the request."""
     queue = ReplyQueue()
     for index in range(1_000):

@@ -81,7 +81,7 @@ def test_frozen_copy_on_write_dict_is_unaffected_by_later_writes(steps):
         assert {key: value for part in parts for key, value in part.items()} == then
 
 
-def test_write_after_a_freeze_copies_only_one_small_partition():
+def test_copy_on_write_dict_copies_one_small_partition_for_a_write_after_a_snapshot():
     values = CopyOnWriteDict()
     values.update(dict.fromkeys(range(50_000), 0))
     parts = values.freeze()

@@ -161,7 +161,7 @@ def test_corrupt_last_raft_record_raises_storage_damaged(tmp_path):
         DurableStorage(tmp_path).load()
 
 
-def test_replace_damaged_moves_corrupt_files_aside_and_starts_empty(tmp_path, caplog):
+def test_raft_storage_set_to_replace_corrupt_files_moves_them_aside_and_starts_empty(tmp_path, caplog):
     for number in (1, 2):
         storage = DurableStorage(tmp_path, replace_damaged=True)
         storage.load()

@@ -62,7 +62,7 @@ async def test_storage_writer_runs_writes_and_callbacks_in_order(blocking, order
         tasks.cancel_scope.cancel()
 
 
-async def test_failed_inline_write_raises_storage_error_and_skips_its_callback(order):
+async def test_failed_non_blocking_raft_write_raises_storage_error_and_skips_its_callback(order):
     writer = write_to(Disk(blocking=False), order)
     error = StorageError("full")
     with pytest.raises(StorageError) as caught:

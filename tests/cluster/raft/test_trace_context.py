@@ -31,7 +31,7 @@ def test_entries_without_trace_context_use_the_packed_encoding():
     assert (message.entries, entries) == ([], (PLAIN,))
 
 
-def test_trace_context_of_an_entry_is_not_persisted():
+def test_trace_context_of_a_raft_entry_is_not_persisted():
     assert [entry.context for entry in decode_entries(encode_entries([TRACED]))] == [()]
 
 

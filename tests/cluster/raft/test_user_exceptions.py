@@ -420,7 +420,7 @@ async def test_internal_error_stops_the_raft_node_but_not_the_process(where, blo
 
 
 @pytest.mark.slow
-async def test_unreachable_report_is_harmless_when_the_proposal_queue_is_full():
+async def test_reporting_a_raft_peer_unreachable_is_harmless_when_the_proposal_queue_is_full():
     async with alone(nodes="abc") as consensus:
         waiters = []
         with pytest.raises(ProposalDropped, match="4096"):

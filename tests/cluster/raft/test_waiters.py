@@ -38,7 +38,7 @@ async def test_proposal_keeps_waiting_while_earlier_entries_of_its_term_commit()
     assert not waiter.done
 
 
-async def test_snapshot_makes_covered_proposals_unknown_and_drops_stale_ones():
+async def test_raft_snapshot_fails_covered_proposals_as_outcome_unknown_and_drops_stale_ones():
     waiters, (inside, behind, later) = waiting((5, 2), (9, 2), (10, 4))
     waiters.skip_to(8, 4)
     with pytest.raises(OutcomeUnknown):

@@ -102,7 +102,9 @@ async def test_backup_restores_state_and_reminders_to_any_store(configure, tmp_p
 
 
 @pytest.mark.slow
-async def test_restore_is_repeated_for_each_node_but_never_overwrites_newer_state(configure, tmp_path, capsys):
+async def test_backup_restore_to_a_shared_store_is_repeatable_but_never_overwrites_newer_state(
+    configure, tmp_path, capsys
+):
     backup, file = unpack("state-1", tmp_path) / "cluster.backup", await configure("one", "postgres")
     text = file.read_text()
     for folder, status in (("one", 0), ("two", 0), ("three", 1)):
@@ -139,7 +141,7 @@ async def test_state_copy_preserves_actors_across_all_store_kinds(configure, cap
     assert "etcd already holds other state, such as that of Wallet/bob" in errors
 
 
-async def test_copy_fails_if_the_source_changes_meanwhile(tmp_path):
+async def test_state_store_copy_fails_if_the_source_changes_meanwhile(tmp_path):
     async with store_of(data=tmp_path / "old") as source, store_of(data=tmp_path / "new") as target:
         await fill(source)
         write = target.backend.write
@@ -175,7 +177,7 @@ async def test_state_copy_does_not_count_internal_records_as_actors(tmp_path):
 
 
 @pytest.mark.slow
-async def test_secured_key_space_reserves_stored_actors_for_nodes(monkeypatch):
+async def test_secured_kv_store_lets_only_cluster_nodes_access_stored_actor_state(monkeypatch):
     monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
     config = NodeConfig.load(
         environment={},

@@ -49,7 +49,7 @@ async def stalled(monkeypatch, step):
         await anyio.to_thread.run_sync(ended.wait)
 
 
-async def test_concurrent_requests_share_batches(tmp_path):
+async def test_state_store_batches_concurrent_reads_and_writes(tmp_path):
     async with store_of(data=tmp_path) as store:
         writes, reads = recording(store, "write"), recording(store, "read")
         await outcomes(*((store, [Write(f"A/{number}", 0, 0, b"1")]) for number in range(64)))
@@ -61,7 +61,7 @@ async def test_concurrent_requests_share_batches(tmp_path):
     assert len(reads) <= 3
 
 
-async def test_oversized_commit_is_rejected(tmp_path):
+async def test_state_store_rejects_a_commit_of_more_than_32_actors(tmp_path):
     async with store_of(data=tmp_path) as store:
         with pytest.raises(CommitFailed, match="at most 32 actors"):
             await store.commit([Write(f"A/{number}", 0, 0, b"1") for number in range(MAX_WRITES + 1)])
@@ -71,7 +71,9 @@ async def test_oversized_commit_is_rejected(tmp_path):
 @pytest.mark.parametrize(
     ("step", "error", "is_applied"), [("put", CommitFailed, False), ("commit", CommitUnknown, True)]
 )
-async def test_timeout_is_a_definite_failure_only_before_commit(tmp_path, monkeypatch, step, error, is_applied):
+async def test_state_store_timeout_means_not_applied_before_sql_commit_and_unknown_during_it(
+    tmp_path, monkeypatch, step, error, is_applied
+):
     async with store_of(data=tmp_path) as reader, store_of(data=tmp_path, state={"timeout": 0.3}) as store:
         await reader.prepare()
         async with stalled(monkeypatch, step):
@@ -80,7 +82,9 @@ async def test_timeout_is_a_definite_failure_only_before_commit(tmp_path, monkey
         assert (await reader.load("A/a") is not None) == is_applied
 
 
-async def test_closing_fails_queued_commits_and_leaves_the_running_one_unknown(tmp_path, monkeypatch):
+async def test_closing_the_state_store_fails_queued_commits_and_reports_the_running_one_as_unknown(
+    tmp_path, monkeypatch
+):
     found = []
 
     async def commit(actor):

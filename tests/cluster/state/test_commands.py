@@ -52,7 +52,7 @@ async def single(data=":memory:", classes=(Wallet,)):
 
 
 @pytest.mark.slow
-async def test_state_repair_is_forwarded_by_a_node_that_lacks_the_actor_class(run, tmp_path, caplog):
+async def test_manual_state_edit_is_forwarded_by_a_node_that_lacks_the_actor_class(run, tmp_path, caplog):
     peers = {name: f"127.0.0.1:{port}" for name, port in zip("ab", free_ports(2), strict=True)}
     sections = {"peers": peers, "directory": {"kind": "raft"}, "environment": {}}
     a, b = (OrbitNode(NodeConfig.load(node={"name": name, "data": ":memory:"}, **sections)) for name in peers)
@@ -94,7 +94,7 @@ async def test_state_repair_is_forwarded_by_a_node_that_lacks_the_actor_class(ru
         assert (await ann.balance(), await run(a, "state list")) == (0, "")
 
 
-async def test_type_that_no_node_hosts_is_shown_and_deleted_but_not_put(run):
+async def test_state_of_an_unregistered_actor_type_can_be_shown_and_deleted_but_not_replaced(run):
     async with single() as node:
         store = node.actors.store
         await store.commit([Write("Old/x", 0, 7, RETIRED, 9_000)])
@@ -141,7 +141,7 @@ async def test_state_list_distinguishes_key_types_and_pages_with_after(run):
         await run(node, "state list", "--prefix", "a", status=2)
 
 
-async def test_commands_do_not_create_a_store_that_the_node_does_not_use(run, tmp_path):
+async def test_actor_state_commands_do_not_create_a_store_that_the_node_does_not_use(run, tmp_path):
     async with single(tmp_path, ()) as node:
         assert await run(node, "state list") == ""
         await run(node, "state show", "Wallet/ann", status=Status.NOT_FOUND)
@@ -150,7 +150,7 @@ async def test_commands_do_not_create_a_store_that_the_node_does_not_use(run, tm
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
-def test_document_is_read_in_any_unicode_encoding(tmp_path, encoding):
+def test_state_put_command_reads_a_json_file_in_any_unicode_encoding(tmp_path, encoding):
     (file := tmp_path / "a.json").write_bytes('\r\n{"schema": 2,\r\n"state": {"é": 0.1}}\r\n'.encode(encoding))
     new = read_new_state(f"@{file}", "A/a")
     assert (json.loads(new.json), new.schema) == ({"é": 0.1}, 2)
@@ -170,6 +170,6 @@ def test_document_is_read_in_any_unicode_encoding(tmp_path, encoding):
         ("@missing.json", "cannot read missing.json"),
     ],
 )
-def test_invalid_document_is_rejected_with_its_cause(text, cause):
+def test_state_put_command_rejects_an_invalid_json_document_with_the_cause(text, cause):
     with pytest.raises(CommandError, match=cause):
         read_new_state(text, "A/a")

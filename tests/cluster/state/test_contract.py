@@ -51,7 +51,7 @@ def store(stores):
     return stores[0]
 
 
-async def test_record_is_returned_exactly_to_every_client(stores):
+async def test_state_store_returns_a_record_unchanged_to_another_client(stores):
     one, other = stores
     data = '{"b": "größe 😀 \\u0000 \' \\\\",\n "a": 1.10}'.encode()
     actors = ["A/" + "".join(map(chr, range(33, 127))), "A/" + "x" * (MAX_ID - 2), "A/NULL"]
@@ -64,7 +64,7 @@ async def test_record_is_returned_exactly_to_every_client(stores):
     assert await other.due(LARGEST, limit=5) == [Due(0, actors[1]), Due(LARGEST, actors[0])]
 
 
-async def test_commit_with_a_failed_condition_changes_nothing(store):
+async def test_state_store_commit_with_a_stale_version_or_fencing_token_changes_nothing(store):
     [version] = await store.commit([Write("A/a", 0, 10, b"1")])
     new = Write("A/new", 0, 10, b"2", 5)
     for write, error in [
@@ -81,7 +81,7 @@ async def test_commit_with_a_failed_condition_changes_nothing(store):
     assert await store.due(LARGEST, limit=5) == []
 
 
-async def test_check_only_write_leaves_the_record_unchanged(store):
+async def test_state_store_version_check_without_data_leaves_the_record_unchanged(store):
     [version] = await store.commit([Write("A/a", 0, 1, b"1", 5)])
     checks = [Write("A/a", version, 2, None, None, 5), Write("A/missing", 0, 2, None)]
     assert list(await store.commit(checks)) == [version, 0]
@@ -100,7 +100,7 @@ async def test_concurrent_commits_succeed_or_fail_each_by_itself(stores):
     assert (await stores[1].load("A/same"))[1:4] == (found[6 + winner][0], 0, b"%d" % winner)
 
 
-async def test_checks_of_missing_records_prevent_write_skew(stores):
+async def test_state_store_prevents_write_skew_on_records_that_do_not_exist_yet(stores):
     for number in range(5):
         x, y = f"X/{number}", f"Y/{number}"
         found = await outcomes(
@@ -110,7 +110,7 @@ async def test_checks_of_missing_records_prevent_write_skew(stores):
         assert found.count(Conflict) == 1
 
 
-async def test_reminder_index_follows_the_records_in_order(store):
+async def test_state_store_lists_due_reminders_in_order_and_reflects_updates(store):
     dues = {"A/b": 10, "A/B": 10, "A/a": 9, "A/c": 100, "A/d": 11, "A/e": 12}
     versions = await store.commit([Write(actor, 0, 0, b"1", due) for actor, due in dues.items()])
     changes = zip(list(dues)[2:], versions[2:], (9, 11, None, 1_000), strict=True)
@@ -121,7 +121,7 @@ async def test_reminder_index_follows_the_records_in_order(store):
     assert await store.due(5, after=Due(10, "A/B"), limit=5) == []
 
 
-async def test_scan_pages_in_bytewise_order(store):
+async def test_state_store_scan_paginates_in_bytewise_key_order(store):
     actors = ["A/B", "A/a", "A/a!", "A/a/b", "A/~", "a/A"]
     await store.commit([Write(actor, 0, 0, b"1") for actor in reversed(actors)])
     assert [record.actor for record in await store.scan(limit=2)] == actors[:2]
@@ -130,7 +130,7 @@ async def test_scan_pages_in_bytewise_order(store):
 
 
 @pytest.mark.slow
-async def test_largest_commits_fit_among_many_small_ones(store):
+async def test_state_store_accepts_maximum_size_commits_among_many_concurrent_small_ones(store):
     data = b'"%s"' % (b"x" * (MAX_COMMIT_BYTES // MAX_WRITES - 2))
     wide = [[Write(f"W/{n}-{one}", 0, 0, size, 1) for one in range(MAX_WRITES)] for n, size in enumerate((data, b"1"))]
     commits = [*([Write(f"S/{n}", 0, 0, b"1", 1)] for n in range(300)), [Write("L/1", 0, 0, data * MAX_WRITES)]]
@@ -145,7 +145,7 @@ async def test_largest_commits_fit_among_many_small_ones(store):
 
 
 @pytest.mark.slow
-async def test_snapshot_ignores_later_commits(stores):
+async def test_state_store_snapshot_ignores_later_commits(stores):
     one, other = stores
     if isinstance(one, MemoryStore):
         pytest.skip("not applicable: the store in memory has no backups")

@@ -48,7 +48,7 @@ async def test_etcd_store_rejects_a_newer_format_and_surfaces_invalid_values():
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-async def test_lost_response_is_recovered_only_if_this_batch_wrote_the_record(is_applied, monkeypatch):
+async def test_etcd_commit_with_a_lost_response_succeeds_only_if_its_own_write_is_found(is_applied, monkeypatch):
     txn, write = KvStub.txn, Write("A/a", 0, 0, b"1")
 
     async def lose(stub, request, **options):
@@ -75,7 +75,7 @@ async def test_key_space_does_not_grow_under_constant_saves():
             assert await store.due(99, limit=9) == [Due(39, "A/a")]
 
 
-async def test_full_key_space_is_a_definite_failure_and_can_still_be_read():
+async def test_full_kv_store_reports_commits_as_not_applied_and_still_serves_reads():
     async with keyspace_cluster(keyspace_config=KeyspaceConfig(max_size=500)) as cluster:
         async with keyspace_store(cluster, "a") as store, keyspace_store(cluster, "a") as later:
             await store.commit([Write("A/a", 0, 0, b"1" * 1_000)])
@@ -99,7 +99,7 @@ async def test_commit_to_a_full_etcd_is_reported_failed_only_if_not_applied():
 
 @pytest.mark.slow
 @pytest.mark.once
-async def test_lost_request_is_resent_and_a_lost_response_is_recovered(etcd_member):
+async def test_etcd_state_commit_succeeds_despite_a_lost_request_or_response(etcd_member):
     async with relay(int(etcd_member.endpoint.rpartition(":")[2])) as link, on_etcd(f"127.0.0.1:{link.port}") as store:
         link.at(b'"first"', "drop")
         [version] = await store.commit([Write("A/a", 0, 0, b'"first"')])
@@ -109,7 +109,7 @@ async def test_lost_request_is_resent_and_a_lost_response_is_recovered(etcd_memb
 
 
 @pytest.mark.slow
-async def test_commit_without_a_connection_is_a_definite_failure():
+async def test_etcd_commit_without_a_connection_is_reported_as_not_applied():
     async with on_etcd(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.3) as store:
         assert await outcomes((store, [Write("A/a", 0, 0, b"1")])) == [CommitFailed]
         store._prepared = True

@@ -38,7 +38,7 @@ async def collect(keys):
     return [key async for key in keys]
 
 
-async def test_keys_lists_actors_with_state_or_reminders_and_filters_by_prefix(actor_cluster):
+async def test_actor_key_query_lists_actors_with_state_or_reminders_and_filters_by_prefix(actor_cluster):
     cluster = await actor_cluster(Wallet)
     for amount, key in enumerate(KEYS, 1):
         await cluster.actor(Wallet, key).deposit(amount)
@@ -56,7 +56,7 @@ async def test_keys_lists_actors_with_state_or_reminders_and_filters_by_prefix(a
         cluster.keys(Wallet, prefix=1)
 
 
-async def test_uuid_is_the_same_key_as_its_string(actor_cluster):
+async def test_uuid_key_and_its_string_address_the_same_actor(actor_cluster):
     cluster, key = await actor_cluster(Wallet), UUID("ABCDEF78-1234-5678-1234-567812345678")
     await cluster.actor(Wallet, key).deposit(5)
     assert await collect(cluster.keys(Wallet)) == ["abcdef78-1234-5678-1234-567812345678"]
@@ -64,7 +64,7 @@ async def test_uuid_is_the_same_key_as_its_string(actor_cluster):
 
 
 @pytest.mark.parametrize("limit", [1, 2, 100])
-async def test_pages_skip_tombstones_other_types_and_the_records_of_the_runtime(limit):
+async def test_actor_listing_skips_tombstones_other_types_and_internal_records(limit):
     store = ScriptedStore()
     actors = ["A", "A.B/x", "A/", "A/#5", "A/unreadable", "A/z", "A0/x"]
     for actor in ["#clock", "#receipts/00", "A/#not an ID", *actors]:

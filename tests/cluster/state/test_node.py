@@ -72,7 +72,7 @@ async def test_state_survives_a_restart_and_is_not_abandoned_by_a_change_of_stor
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("kind", ["etcd", "postgres"])
-async def test_transfer_survives_a_restart_on_an_outside_store(etcd_member, postgres_server, kind):
+async def test_actor_transaction_stored_in_etcd_or_postgres_survives_a_node_restart(etcd_member, postgres_server, kind):
     node = {"name": "a", "listen": "127.0.0.1:0", "namespace": new_namespace()}
     etcd = {"directory": {"kind": "etcd", "endpoints": [etcd_member.endpoint]}}
     postgres = {"state": {"postgres": postgres_server.url("postgres")}}

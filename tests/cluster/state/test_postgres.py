@@ -144,7 +144,7 @@ def operator(server, database="postgres"):
         ("INSERT INTO orbit_actors VALUES ('{}', 'A/20', 1, 0, '1')", 0),
     ],
 )
-async def test_locked_row_delays_only_its_own_actor(postgres_server, statement, version):
+async def test_locked_postgres_row_delays_only_its_own_actor(postgres_server, statement, version):
     async def save(number):
         assert await store.commit([Write(f"A/{number}", version, 0, b"2")]) == [version + 1]
         saved.add(number)
@@ -167,7 +167,7 @@ async def test_locked_row_delays_only_its_own_actor(postgres_server, statement, 
     assert len(saved) == 40
 
 
-async def test_lock_that_outlasts_the_timeout_is_named_and_nothing_is_saved(postgres_server):
+async def test_postgres_lock_timeout_error_names_the_lock_and_nothing_is_saved(postgres_server):
     database = postgres_server.new_database()
     async with on(postgres_server.url(database), timeout=1.5) as store:
         await store.commit([Write("A/a", 0, 0, b"1")])
@@ -244,7 +244,7 @@ async def test_rejection_by_pgbouncer_is_permanent(postgres_server, pgbouncer_po
             await store.prepare()
 
 
-async def test_unresponsive_host_is_skipped_and_then_tried_last(postgres_server):
+async def test_unresponsive_postgres_host_is_skipped_and_then_tried_last(postgres_server):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         hosts = f"127.0.0.1:{silent.getsockname()[1]},127.0.0.1"
         async with on(postgres_server.url("postgres", "?connect_timeout=1", host=hosts), timeout=60) as store:
@@ -288,7 +288,7 @@ async def test_read_only_primary_fails_to_connect_only_if_read_write_is_required
             await store.prepare()
 
 
-async def test_standby_is_used_only_after_its_promotion(caplog):
+async def test_postgres_standby_is_used_only_after_its_promotion(caplog):
     with replicated() as (primary, standby):
         async with on(primary.url("postgres", host=f"127.0.0.1:{standby.port},127.0.0.1")) as store:
             await store.commit([Write("A/a", 0, 0, b"1")])

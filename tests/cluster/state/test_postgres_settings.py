@@ -167,7 +167,7 @@ def test_connection_string_overrides_service_file_which_overrides_variables(tmp_
         ("?sslrootcert=ca", {"PGSSLMODE": "require"}, "verify-full"),
     ],
 )
-def test_variables_strengthen_the_tls_of_a_url_but_never_weaken_it(query, variables, mode):
+def test_environment_variables_can_raise_but_never_lower_the_sslmode_of_a_postgres_url(query, variables, mode):
     assert load(URL + query, **variables).parameters["sslmode"] == mode
 
 

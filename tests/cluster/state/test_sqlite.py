@@ -26,7 +26,7 @@ async def test_sqlite_file_is_private_and_created_on_first_use(tmp_path):
     assert os.name != "posix" or (tmp_path / "state.db").stat().st_mode & 0o777 == 0o600
 
 
-async def test_sqlite_store_of_format_1_opens_with_its_write_ahead_log(tmp_path):
+async def test_sqlite_store_in_format_version_1_opens_with_its_write_ahead_log(tmp_path):
     async with store_of(data=unpack("state-1", tmp_path) / "sqlite") as store:
         assert await store.scan(limit=5) == [
             Record("Wallet/ann", 2, 7, '{"name": "größe"}'.encode(), 1_800_000_000_000),
@@ -35,7 +35,7 @@ async def test_sqlite_store_of_format_1_opens_with_its_write_ahead_log(tmp_path)
         assert await store.due(2**62, limit=5) == [Due(1_800_000_000_000, "Wallet/ann")]
 
 
-async def test_failed_request_opens_the_database_once(tmp_path, monkeypatch):
+async def test_failing_load_tries_to_open_the_sqlite_database_only_once(tmp_path, monkeypatch):
     (tmp_path / "state.db").write_bytes(b"")
     async with store_of(data=tmp_path) as store:
         monkeypatch.setattr(store.backend, "prepare", prepare := AsyncMock(wraps=store.backend.prepare))
@@ -59,7 +59,7 @@ def newer(file):
         (lambda file: file.rename(f"{file}-wal"), "is missing, but its write-ahead log exists"),
     ],
 )
-async def test_unreadable_file_is_an_error_and_stays_as_it_is(tmp_path, damage, text):
+async def test_unreadable_sqlite_file_raises_and_is_left_unchanged(tmp_path, damage, text):
     async with store_of(data=tmp_path) as store:
         await store.prepare()
     damage(tmp_path / "state.db")
@@ -72,7 +72,7 @@ async def test_unreadable_file_is_an_error_and_stays_as_it_is(tmp_path, damage, 
     assert {file: file.read_bytes() for file in tmp_path.iterdir()} == before
 
 
-async def test_full_disk_is_a_definite_failure(tmp_path, monkeypatch):
+async def test_sqlite_commit_on_a_full_disk_is_reported_as_not_applied(tmp_path, monkeypatch):
     lock = sqlite._Session.lock
 
     def limited(self, writes):

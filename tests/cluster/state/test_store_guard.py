@@ -187,7 +187,7 @@ async def test_switching_state_stores_is_rejected_until_the_state_is_copied(stor
 
 
 @one_loop
-async def test_copy_is_rejected_if_the_original_was_used_afterwards(stores):
+async def test_state_store_copy_is_rejected_if_the_original_was_used_afterwards(stores):
     before, after = stores.config("sqlite"), stores.config("postgres")
     await deposit(before, 100)
     assert await run("state", "copy", before, after) == 0
@@ -196,7 +196,7 @@ async def test_copy_is_rejected_if_the_original_was_used_afterwards(stores):
 
 
 @one_loop
-async def test_copy_fails_while_a_node_uses_the_original(stores, capsys, monkeypatch):
+async def test_state_store_copy_fails_while_a_node_uses_the_original(stores, capsys, monkeypatch):
     before, after = stores.config("sqlite"), stores.config("postgres")
     async with running(before) as node:
         guard = node._parts.store.guard
@@ -220,7 +220,7 @@ async def test_copy_fails_while_a_node_uses_the_original(stores, capsys, monkeyp
 
 
 @one_loop
-async def test_switching_postgres_schemas_requires_state_accept_each_time(stores, capsys):
+async def test_switching_postgres_schemas_requires_operator_approval_each_time(stores, capsys):
     one, two = stores.config("postgres"), stores.config("postgres", "two")
     await deposit(one, 100)
     for file, balance in ((two, 1), (one, 101), (two, 2)):
@@ -249,7 +249,7 @@ async def test_missing_sqlite_file_fails_start_and_backup_and_is_not_recreated(s
 
 
 @one_loop
-async def test_store_without_an_identity_is_adopted_with_its_actors(stores):
+async def test_node_adopts_a_state_store_that_has_no_store_id_and_keeps_its_actors(stores):
     file = stores.config("postgres")
     await deposit(file, 100)
     stores.sql("DELETE FROM orbit_actors WHERE actor = '#store'")
@@ -260,7 +260,7 @@ async def test_store_without_an_identity_is_adopted_with_its_actors(stores):
 
 
 @one_loop
-async def test_restored_node_rejects_any_other_store(stores):
+async def test_node_restored_from_a_backup_rejects_any_state_store_but_the_restored_one(stores):
     old, new, backup = stores.config("postgres"), stores.config("postgres", "two"), stores.folder / "backup"
     async with running(old) as node:
         await wallet(node).deposit(100)
@@ -275,7 +275,7 @@ async def test_restored_node_rejects_any_other_store(stores):
 
 
 @pytest.mark.parametrize("other", ["empty", "used"])
-async def test_new_node_with_another_store_rejects_it_and_gets_no_durable_actors(stores, other):
+async def test_new_node_with_another_state_store_rejects_it_and_gets_no_durable_actors(stores, other):
     def config(name, store):
         return stores.config("postgres", store, name=name, has_folder=False, directory="etcd")
 
@@ -315,7 +315,7 @@ async def test_nodes_that_start_together_never_serve_different_stores(stores, se
 
 
 @one_loop
-async def test_node_rejects_its_store_on_meeting_a_peer_with_a_different_one(stores, monkeypatch):
+async def test_node_rejects_its_state_store_on_meeting_a_peer_with_a_different_one(stores, monkeypatch):
     monkeypatch.setattr(store_guard, "_PEER_INTERVAL", 0.05)
     a, b = stores.config("postgres", peers="ab"), stores.config("postgres", "two", name="b", peers="ab")
     async with running(b):
@@ -334,7 +334,7 @@ async def test_node_rejects_its_store_on_meeting_a_peer_with_a_different_one(sto
 # --- changes under a running node --------------------------------------------------------------------
 
 
-async def test_emptied_store_is_noticed_by_the_first_load(stores, rare_checks):
+async def test_emptied_state_store_is_detected_by_the_next_actor_load(stores, rare_checks):
     async with running(stores.config("postgres")) as node:
         await wallet(node).deposit(100)
         stores.sql("TRUNCATE orbit_actors")
@@ -345,7 +345,7 @@ async def test_emptied_store_is_noticed_by_the_first_load(stores, rare_checks):
 
 
 @one_loop
-async def test_running_node_resumes_when_its_emptied_store_is_accepted(stores, capsys):
+async def test_node_resumes_after_the_operator_accepts_its_emptied_state_store(stores, capsys):
     file = stores.config("postgres")
     async with running(file) as node:
         await wallet(node).deposit(100)
@@ -358,7 +358,7 @@ async def test_running_node_resumes_when_its_emptied_store_is_accepted(stores, c
         assert await wallet(node).balance() == 0
 
 
-async def test_deleted_or_replaced_file_is_noticed_although_it_is_still_open(stores):
+async def test_node_detects_that_its_open_sqlite_file_was_deleted_or_replaced(stores):
     database = stores.folder / "a" / "state.db"
     async with running(stores.config("sqlite")) as node:
         await wallet(node).deposit(100)
@@ -378,7 +378,7 @@ def set_back(stores, actor):
     return lambda: stores.sql(statement)
 
 
-async def test_store_rollback_of_one_save_is_reported_and_actors_are_reloaded(stores, caplog):
+async def test_state_store_rollback_of_one_save_is_reported_and_actors_are_reloaded(stores, caplog):
     async with running(stores.config("postgres"), (Wallet, Counter)) as node:
         await node.actors.proxy(Counter, "plain").add(3)
         await wallet(node).deposit(100)
@@ -394,7 +394,7 @@ async def test_store_rollback_of_one_save_is_reported_and_actors_are_reloaded(st
     assert caplog.text.count("gone back in time") == 1
 
 
-async def test_store_rollback_is_reported_even_if_the_actor_saves_again_first(stores, rare_checks):
+async def test_state_store_rollback_is_reported_even_if_the_actor_saves_again_first(stores, rare_checks):
     async with running(stores.config("postgres")) as node:
         await wallet(node).deposit(100)
         roll_back = set_back(stores, "Wallet/ann")
@@ -406,7 +406,7 @@ async def test_store_rollback_is_reported_even_if_the_actor_saves_again_first(st
 
 
 @one_loop
-async def test_server_that_returns_without_its_last_commit_is_reported(tmp_path):
+async def test_node_warns_when_postgres_restarts_without_its_last_commit(tmp_path):
     with postgres(fsync="off") as server:
         file, data, older = tmp_path / "a.toml", server.folder / "data", server.folder / "older"
         node_section = f'[node]\nname = "a"\nlisten = "127.0.0.1:{free_ports(1)[0]}"\n'
@@ -440,7 +440,7 @@ async def test_rolled_back_sqlite_file_is_reported_at_startup(stores):
 
 
 @one_loop
-async def test_outage_is_shown_with_its_cause_and_only_a_long_one_affects_readiness(tmp_path, capsys, monkeypatch):
+async def test_state_store_outage_shows_in_status_and_only_a_long_one_fails_readiness(tmp_path, capsys, monkeypatch):
     async def status(*options):
         code = await run("status", "--plaintext", node.address, "--interval", "0", *options)
         return code, capsys.readouterr().out

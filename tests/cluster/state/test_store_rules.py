@@ -53,7 +53,7 @@ def passes(check, *arguments, **options):
         (Identity(Y, replaces={X: None}, incomplete=True), False, False),
     ],
 )
-def test_node_accepts_only_its_store_a_current_copy_or_an_accepted_one(found, has_saved, expected):
+def test_node_accepts_only_its_own_state_store_a_current_copy_or_an_operator_approved_one(found, has_saved, expected):
     assert passes(check_record, "s", found, Identity(X, 3), has_saved=has_saved) is expected
 
 
@@ -78,7 +78,7 @@ def claim(identity, stage):
         ("serving", {}, [(Y, "recorded"), (Y, "recorded")], False),
     ],
 )
-def test_store_conflict_with_peers_is_decided_by_their_number_and_stage(own, replaces, peers, expected):
+def test_state_store_mismatch_between_nodes_is_decided_by_peer_count_and_startup_stage(own, replaces, peers, expected):
     claims = {f"n{index}": claim(*peer) for index, peer in enumerate(peers)}
     assert passes(check_peers, claim(X, own), Identity(X, replaces=replaces), claims) is expected
 
@@ -101,7 +101,7 @@ def test_node_is_unready_after_a_long_store_outage_or_before_first_contact():
         assert (health.not_ready is None, bool(health.degraded())) == (is_ready, failure is not None), now
 
 
-def test_store_rollback_is_logged_once_and_shown_for_an_hour(caplog):
+def test_state_store_rollback_is_logged_once_and_shown_for_an_hour(caplog):
     health = StoreHealth(NodeId("a"))
     for now, lost, shown in [(0, "first", 1), (1, "second", 1), (3_600, None, 1), (3_601, None, 0)]:
         health.record(now, None, None, lost)

@@ -45,25 +45,25 @@ class CountingStore(MemoryStore):
 # --- the scan ------------------------------------------------------------------------------------
 
 
-async def test_unhosted_type_scan_handles_interleaved_ids_and_skips_internal_records():
+async def test_scan_for_unregistered_actor_types_handles_interleaved_ids_and_skips_internal_records():
     ids = ["#a", "#b/c", "A", "A%20%C3%A9/x", "A-b", "A.b/#5", "A/", "A/~~", "A0/x", "Ab", "Hosted", "Hosted/x"]
     assert await unhosted_types(CountingStore(ids), {"Hosted"}) == {"A", "A é", "A-b", "A.b", "A0", "Ab"}
 
 
-async def test_unhosted_type_scan_reads_one_record_per_type():
+async def test_scan_for_unregistered_actor_types_reads_one_record_per_type():
     store = CountingStore(f"{name}/{key}" for name in ("#runtime", "Hosted", "Old") for key in range(200))
     assert await unhosted_types(store, {"Hosted"}) == {"Old"}
     assert store.scans == 3 + 1
 
 
-async def test_scan_ignores_a_type_with_only_tombstones():
+async def test_scan_for_unregistered_actor_types_ignores_a_type_with_only_tombstones():
     store = CountingStore(["Deleted/a", "Deleted/b", "Mixed/a", *(f"Many/{key}" for key in range(600))], TOMBSTONE)
     store.apply([Write("Mixed/b", 0, 0, STATE), Write("Reminded", 0, 0, TOMBSTONE, 1), Write("Damaged", 0, 0, b"[")])
     assert await unhosted_types(store, ()) == {"Damaged", "Mixed", "Reminded"}
     assert store.scans < 30
 
 
-async def test_scan_continues_after_an_id_that_is_not_ascii():
+async def test_scan_for_unregistered_actor_types_continues_after_an_id_that_is_not_ascii():
     assert await unhosted_types(CountingStore(["#é", "A/é", "B/x"]), ()) == {"A", "B"}
 
 
@@ -95,7 +95,7 @@ def logged(caplog):
     return [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING and "hosts" in one.msg]
 
 
-async def test_unhosted_type_is_logged_once_and_cleared_when_a_node_hosts_it(virtual_time, caplog):
+async def test_stored_actor_type_that_no_node_hosts_warns_once_until_a_node_registers_it(virtual_time, caplog):
     store = CountingStore(["Wallet/ann"])
     async with checking(store, info("a"), info("b")) as (check, directory):
         await anyio.sleep(6)
@@ -111,7 +111,7 @@ async def test_unhosted_type_is_logged_once_and_cleared_when_a_node_hosts_it(vir
 
 
 @pytest.mark.parametrize("peers", ["ab", ""])
-async def test_briefly_absent_node_causes_no_unhosted_type_warning(virtual_time, caplog, peers):
+async def test_briefly_absent_node_causes_no_warning_about_unregistered_actor_types(virtual_time, caplog, peers):
     async with checking(CountingStore(["Wallet/ann"]), info("a"), peers=peers) as (check, directory):
         for _ in range(2):
             await anyio.sleep(100)
@@ -123,13 +123,13 @@ async def test_briefly_absent_node_causes_no_unhosted_type_warning(virtual_time,
         assert len(check.warnings()) == 1
 
 
-async def test_peer_that_never_starts_only_delays_the_unhosted_type_warning(virtual_time):
+async def test_peer_that_never_starts_only_delays_the_warning_about_unregistered_actor_types(virtual_time):
     async with checking(CountingStore(["Wallet/ann"]), info("a")) as (check, _):
         await anyio.sleep(130)
         assert len(check.warnings()) == 1
 
 
-async def test_directory_outage_causes_no_unhosted_type_warning(virtual_time, caplog):
+async def test_directory_outage_causes_no_warning_about_unregistered_actor_types(virtual_time, caplog):
     async with checking(CountingStore(["Wallet/ann"]), info("a"), info("b", "Wallet")) as (_, directory):
         await anyio.sleep(200)
         directory.nodes, directory.trouble = [], "no lease"
@@ -139,7 +139,7 @@ async def test_directory_outage_causes_no_unhosted_type_warning(virtual_time, ca
         assert logged(caplog) == []
 
 
-async def test_failed_unhosted_type_scan_is_retried(virtual_time):
+async def test_failed_scan_for_unregistered_actor_types_is_retried(virtual_time):
     store = CountingStore(["Wallet/ann"])
     store.down = True
     async with checking(store, info("a"), info("b")) as (check, _):
@@ -197,7 +197,7 @@ def config(store, tmp_path, request, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("store", STORES)
-async def test_renamed_or_removed_class_is_reported_in_the_log_and_the_status(config, caplog, capsys):
+async def test_renamed_or_removed_actor_class_is_reported_in_the_log_and_the_status(config, caplog, capsys):
     async with OrbitNode(config) as node:
         node.register(Wallet)
         node.register(Retired)
@@ -226,7 +226,7 @@ async def test_renamed_or_removed_class_is_reported_in_the_log_and_the_status(co
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("store", ["sqlite", "keyspace", "etcd"])
-async def test_unhosted_type_check_does_not_create_a_store(config, store, tmp_path, monkeypatch):
+async def test_scan_for_unregistered_actor_types_does_not_create_a_state_store(config, store, tmp_path, monkeypatch):
     scanned, scan = anyio.Event(), UnhostedTypes._scan
 
     async def observed(self, hosted):

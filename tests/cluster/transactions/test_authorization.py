@@ -114,7 +114,7 @@ async def test_only_a_transactions_coordinator_may_prepare_read_or_decide_it():
         assert gate.refused == 5
 
 
-async def test_vote_is_accepted_only_from_the_node_that_hosts_the_actor():
+async def test_2pc_vote_is_accepted_only_from_the_node_that_hosts_the_actor():
     identity = TransactionId.generate(HERE)
     coordinator = Coordinator(identity)
     resolver = listed(THERE, ELSEWHERE, there="Account", elsewhere="Account")
@@ -135,7 +135,7 @@ async def test_vote_is_accepted_only_from_the_node_that_hosts_the_actor():
     assert "default:gone is not a member" in reason
 
 
-async def test_acknowledgement_must_come_from_the_node_that_voted():
+async def test_2pc_coordinator_accepts_a_commit_ack_only_from_the_participant_node_that_voted():
     """Even if the directory has moved the actor since."""
     identity = TransactionId.generate(HERE)
     coordinator = Coordinator(identity)
@@ -183,7 +183,7 @@ async def test_directory_outage_admits_known_nodes_and_gives_others_unavailable(
         assert (await verdict(gate, THERE, message))[0] is Status.PERMISSION_DENIED
 
 
-async def test_concurrent_lookups_of_unknown_senders_are_limited_to_256():
+async def test_concurrent_lookups_of_unknown_2pc_senders_are_limited_to_256():
     class Slow:
         asked = 0
 
@@ -205,7 +205,7 @@ async def test_concurrent_lookups_of_unknown_senders_are_limited_to_256():
     assert directory.asked == 257
 
 
-async def test_sender_membership_is_rechecked_after_a_minute():
+async def test_2pc_sender_membership_is_rechecked_after_a_minute():
     now, resolver = 0.0, listed(THERE)
     gate = TransactionGate(HERE, resolver, clock=lambda: now)
     message = prepare(TransactionId.generate(THERE))
@@ -218,7 +218,7 @@ async def test_sender_membership_is_rechecked_after_a_minute():
 
 
 @pytest.mark.slow
-async def test_cache_of_verified_senders_is_limited_to_4096():
+async def test_cache_of_verified_2pc_senders_is_limited_to_4096():
     class Open:
         async def resolve_node(self, node_id):
             return "somewhere:1"
@@ -259,7 +259,7 @@ ABORTED = TransactionState(StateKind.ABORTED)
         (0, Unavailable(Status.UNAVAILABLE, "nobody listens"), None),
     ],
 )
-async def test_prepare_is_verified_with_its_named_coordinator_once_per_log(log, answer, status):
+async def test_2pc_participant_confirms_a_prepare_with_its_coordinator_and_caches_success(log, answer, status):
     """A coordinator without status queries is trusted, and so is an unreachable one without a log."""
     sender = Sender(answer)
     gate = TransactionGate(HERE, listed(THERE), sender=sender)
@@ -281,7 +281,7 @@ async def test_prepare_is_verified_with_its_named_coordinator_once_per_log(log, 
         (5, UNKNOWN, Status.PERMISSION_DENIED, 100),  # which says nothing about the other transactions
     ],
 )
-async def test_concurrent_prepares_share_one_verification(log, answer, status, queries):
+async def test_concurrent_2pc_prepares_share_one_query_to_verify_their_coordinator(log, answer, status, queries):
     class Delayed(Sender):
         async def send_message(self, *arguments, **options):
             await released.wait()
@@ -301,7 +301,7 @@ async def test_concurrent_prepares_share_one_verification(log, answer, status, q
     assert (outcomes, len(sender.asked)) == ([status] * 100, queries)
 
 
-async def test_cancelled_verification_is_taken_over_by_a_waiting_prepare():
+async def test_waiting_2pc_prepare_verifies_the_coordinator_itself_if_the_first_query_is_cancelled():
     class FirstHangs(Sender):
         async def send_message(self, *arguments, **options):
             await super().send_message(*arguments, **options)
@@ -318,7 +318,7 @@ async def test_cancelled_verification_is_taken_over_by_a_waiting_prepare():
     assert len(sender.asked) == 2
 
 
-async def test_concurrent_verification_queries_are_limited_per_coordinator():
+async def test_2pc_participant_limits_concurrent_queries_that_verify_one_coordinator():
     class Slow(Sender):
         async def send_message(self, target, message, *, node=None, timeout=None):
             self.asked.append(node)
@@ -337,7 +337,7 @@ async def test_concurrent_verification_queries_are_limited_per_coordinator():
     assert " 0 queries" in repr(gate._provenance)
 
 
-async def test_verified_coordinator_log_is_not_queried_again_after_a_reconnect():
+async def test_2pc_participant_does_not_verify_a_coordinator_again_after_a_reconnect():
     sender = Sender(TransactionState(StateKind.PREPARING))
     gate = TransactionGate(HERE, listed(THERE), sender=sender)
     assert await verdict(gate, THERE, prepare(ours(5))) is None
@@ -346,7 +346,7 @@ async def test_verified_coordinator_log_is_not_queried_again_after_a_reconnect()
     assert len(sender.asked) == 1
 
 
-async def test_coordinator_with_a_new_log_id_is_verified_again():
+async def test_2pc_participant_verifies_a_coordinator_again_after_its_log_is_replaced():
     sender = Sender(TransactionState(StateKind.PREPARING))
     gate = TransactionGate(HERE, listed(THERE), sender=sender)
     for log in (5, 5, 6, 6):
@@ -354,7 +354,7 @@ async def test_coordinator_with_a_new_log_id_is_verified_again():
     assert [message.transaction_id.log_id for _, message in sender.asked] == [5, 6]
 
 
-async def test_local_transactions_are_verified_without_a_network_query():
+async def test_2pc_prepare_from_the_local_coordinator_is_verified_without_a_network_query():
     known, strange, by_hand = (TransactionId.generate(HERE) for _ in range(3))
     sender = Sender()
     sender.by_hand = {by_hand: 1}
@@ -365,7 +365,7 @@ async def test_local_transactions_are_verified_without_a_network_query():
     assert sender.asked == []
 
 
-async def test_unnumbered_transaction_with_a_future_timestamp_is_rejected():
+async def test_2pc_prepare_with_a_future_timestamp_and_no_sequence_number_is_rejected():
     """It would move the pruning horizon past all later transactions."""
     gate = TransactionGate(HERE, listed(THERE))
     now = int(time.time() * 1_000)

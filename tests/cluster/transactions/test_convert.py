@@ -129,7 +129,7 @@ def test_integer_key_of_a_transaction_target_decodes_as_a_string_key(key):
     assert TargetConverter.from_proto(target).key == StringKey("42")
 
 
-def test_target_key_spelled_no_key_decodes_as_the_keyless_actor():
+def test_2pc_target_with_the_keyless_marker_as_its_key_decodes_as_the_keyless_actor():
     for key in (NoKey(), StringKey("no-key")):
         target = TargetConverter.to_proto(AddressableReference("Bank", key))
         assert target.actor_key == "no-key"
@@ -257,7 +257,7 @@ def test_prepare_rejects_a_negative_or_non_numeric_timeout(timeout):
         Prepare(ID, (), timeout)
 
 
-def test_narrowed_prepare_keeps_only_the_given_participants_operations():
+def test_2pc_prepare_filtered_for_a_participant_keeps_only_its_operations():
     mine = [TransactionOperation(str(n), AddressableReference("A", Int64Key(1)), "x") for n in range(2)]
     other = TransactionOperation("2", AddressableReference("A", Int64Key(2)), "x")
     prepare = Prepare(ID, (mine[0], other, mine[1]), 1.0)

@@ -106,7 +106,7 @@ def test_uncertain_vote_causes_the_prepare_to_be_resent():
     assert isinstance(outgoing.message, Prepare)
 
 
-def test_timeout_reason_distinguishes_uncertain_from_missing_votes():
+def test_2pc_timeout_reason_distinguishes_uncertain_from_missing_votes():
     core, identity, _ = begun(A, B)
     vote(core, identity, A, TransactionVote(VoteKind.UNCERTAIN, "busy"))
     core.tick(1_000.0)
@@ -124,7 +124,7 @@ def test_late_yes_vote_on_an_aborted_transaction_gets_an_abort():
     assert core.get(identity).phase is Phase.ABORTED
 
 
-def test_last_acknowledgement_finishes_the_transaction_with_a_lazy_record():
+def test_2pc_coordinator_finishes_on_the_last_ack_without_forcing_a_log_write():
     """Losing that record costs only one more round."""
     core, identity, _ = decided(A, B)
     assert acknowledge(core, identity, A) == Step()
@@ -238,7 +238,7 @@ def test_coordinator_restart_aborts_an_undecided_transaction():
     assert again.status(identity).kind is StateKind.ABORTED
 
 
-def test_transaction_of_a_replaced_log_is_unknown_instead_of_presumed_aborted():
+def test_2pc_coordinator_with_a_replaced_log_reports_old_transactions_as_unknown_not_aborted():
     """The old log may have held a commit decision."""
     core = CoordinatorCore(HERE, CONFIG)
     core.recover(StoredDecisions(2), 0.0)

@@ -85,13 +85,13 @@ STEP = Step(
 )
 
 
-async def test_driver_writes_records_before_dependent_messages_and_events():
+async def test_2pc_runtime_writes_log_records_before_dependent_messages_and_events():
     async with driven() as thing:
         thing.driver.do(STEP)
         assert thing.order == ["now", "record", "after", "news"]
 
 
-async def test_driver_sends_nothing_after_its_log_fails():
+async def test_2pc_runtime_sends_nothing_after_its_log_fails():
     async with driven("write") as thing:
         thing.driver.do(STEP)
         failure = thing.driver.failure
@@ -119,7 +119,7 @@ async def test_log_failure_cancels_in_flight_requests():
         assert answered == []
 
 
-async def test_nudged_driver_ticks_the_core_when_a_timer_is_due():
+async def test_2pc_runtime_fires_a_due_state_machine_timer_when_woken():
     async with driven() as thing:
         await turns(3)
         thing.core.time = anyio.current_time()
@@ -127,7 +127,7 @@ async def test_nudged_driver_ticks_the_core_when_a_timer_is_due():
         await until(lambda: thing.order == ["tick"])
 
 
-async def test_driver_replies_only_after_the_steps_records_are_durable():
+async def test_2pc_runtime_sends_a_reply_only_after_its_log_records_are_durable():
     async with driven() as thing:
         replies = []
         thing.driver.reply(Step(now=(Outgoing("no"),), lazy=("late",)), replies.append)
@@ -137,13 +137,13 @@ async def test_driver_replies_only_after_the_steps_records_are_durable():
         assert thing.order == ["late", "vote", "said: yes", "more"]
 
 
-async def test_reply_is_not_sent_if_its_log_write_fails():
+async def test_2pc_reply_is_not_sent_if_its_log_write_fails():
     async with driven("write") as thing:
         thing.driver.reply(Step(records=("vote",), after=(Outgoing("yes"),)), thing.order.append)
         assert thing.order == [thing.driver.failure]
 
 
-async def test_request_stops_being_in_flight_before_its_response_callback_runs():
+async def test_2pc_request_stops_being_in_flight_before_its_response_callback_runs():
     """The callback may send the same message again."""
     async with driven() as thing:
         answer, taken = anyio.Event(), []
@@ -166,7 +166,7 @@ async def test_request_stops_being_in_flight_before_its_response_callback_runs()
         inherited_deadline.set(None)
 
 
-async def test_closed_driver_ignores_work_and_cannot_be_reopened():
+async def test_closed_2pc_runtime_ignores_work_and_cannot_be_reopened():
     async with driven() as thing:
         pass
     assert thing.log.closed
@@ -179,7 +179,7 @@ async def test_closed_driver_ignores_work_and_cannot_be_reopened():
         await thing.driver.open()
 
 
-async def test_driver_closes_its_log_when_loading_it_fails():
+async def test_2pc_runtime_closes_its_log_when_loading_it_fails():
     thing = Driven("load")
     with pytest.raises(StorageError, match="nothing can be read"):
         await thing.driver.open()

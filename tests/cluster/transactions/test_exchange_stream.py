@@ -128,7 +128,7 @@ def refusing(status):
     )
 
 
-async def test_streamed_commit_refers_to_its_prepare_by_request_number():
+async def test_streamed_2pc_commit_refers_to_its_prepare_by_request_number():
     node = Node(all_done)
     async with sending(node) as sender:
         votes = await said(sender, PREPARE)
@@ -191,7 +191,7 @@ async def test_permanent_stream_error_is_returned_without_retry(status):
         assert node.calls == []
 
 
-async def test_streamed_rejection_is_attributed_to_the_right_actor():
+async def test_streamed_2pc_rejection_is_attributed_to_the_right_actor():
     def answer(frame):
         results = [TransactionMessageResponse(success=True), TransactionMessageResponse(error_message="no")]
         return ExchangeAnswersProto(answers=[ExchangeAnswerProto(number=frame.requests[0].number, results=results)])
@@ -229,7 +229,7 @@ async def test_timed_out_stream_request_is_not_retried_and_its_late_response_ign
     assert node.opened == 1
 
 
-async def test_response_to_an_unknown_request_closes_the_exchange_stream():
+async def test_response_to_an_unknown_request_closes_the_2pc_message_stream():
     node = Node(lambda frame: ExchangeAnswersProto(done=[99]))
     async with sending(node) as sender:
         result = await said(sender, PREPARE)
@@ -256,7 +256,7 @@ async def test_closing_the_sender_fails_pending_stream_requests():
     assert result.reached_nobody
 
 
-async def test_large_unlogged_or_excess_messages_bypass_the_exchange_stream():
+async def test_large_unlogged_or_excess_2pc_messages_bypass_the_batching_stream():
     node = Node(lambda frame: ExchangeAnswersProto())
     async with sending(node) as sender:
         large = Prepare(ID, (TransactionOperation("1", A, "x", "y" * 100_000),))
@@ -268,7 +268,7 @@ async def test_large_unlogged_or_excess_messages_bypass_the_exchange_stream():
         assert [posted is None for posted in some] == [False] * 1_024 + [True] * 76
 
 
-async def test_peer_without_the_exchange_stream_is_probed_once_and_gets_unary_calls():
+async def test_peer_without_the_2pc_streaming_rpc_is_probed_once_and_gets_unary_calls():
     async with sending(Node()) as sender:
         assert begun(sender, PREPARE) == (None, [])
         await until(lambda: sender._exchanges._again)
@@ -280,7 +280,7 @@ async def test_peer_without_the_exchange_stream_is_probed_once_and_gets_unary_ca
 
 
 @pytest.mark.slow
-async def test_transactions_make_no_unary_calls_once_exchange_streams_are_open():
+async def test_transactions_make_no_unary_calls_once_2pc_message_streams_are_open():
     async with bank("a", "b", "c") as cluster:
         node = cluster.nodes["a"]
         await opened(node.sender, NodeId("b"), NodeId("c"))
@@ -302,7 +302,7 @@ async def test_transactions_make_no_unary_calls_once_exchange_streams_are_open()
 
 
 @pytest.mark.slow
-async def test_transfers_apply_exactly_once_when_exchange_streams_are_cut():
+async def test_transfers_apply_exactly_once_when_2pc_message_streams_are_cut():
     async with bank("a", "b", "c") as cluster:
         node, moved, over, names = cluster.nodes["a"], 0, anyio.Event(), set()
 

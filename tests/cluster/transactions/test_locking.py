@@ -25,7 +25,7 @@ def id_of(number, tried=0):
 
 @pytest.mark.slow
 @given(st.lists(st.sets(st.sampled_from(ACTORS), min_size=1), max_size=12), st.randoms(use_true_random=False))
-def test_actor_queues_run_every_transaction_without_overlapping_actors(wanted, chance):
+def test_transaction_scheduler_runs_all_transactions_and_never_two_on_one_actor_at_once(wanted, chance):
     queues, under_way, left = ActorQueues(), {}, dict(enumerate(wanted))
     ids = {id_of(number): number for number in left}
     for identity, number in ids.items():
@@ -75,7 +75,7 @@ def test_write_locks_are_exclusive_and_only_older_transactions_keep_waiting(move
         assert all(name[1].rank < holder[1].rank for name in waiting for holder in holders)
 
 
-def test_deadlock_timeouts_barely_inflate_the_adaptive_lock_wait():
+def test_deadlocks_less_than_double_the_adaptive_2pc_lock_timeout():
     table, name = LockTable(ParticipantConfig()), (ACTORS[0], id_of(1))
 
     def release(held):

@@ -287,7 +287,7 @@ async def test_journal_batches_records_that_arrive_during_a_write():
 
 
 @pytest.mark.anyio
-async def test_lazy_records_are_flushed_by_the_next_write_a_threshold_or_close():
+async def test_unforced_2pc_log_records_are_flushed_by_the_next_write_a_threshold_or_close():
     log = Slow()
     log.gate.release(100)
     writer = Journal(log, None)

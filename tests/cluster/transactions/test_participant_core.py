@@ -108,7 +108,7 @@ def test_abort_discards_the_prepared_state_and_releases_the_lock():
     assert said(core.abort(A, identity, "so", 1.0)) == Acknowledge(identity, A)
 
 
-def test_operation_that_cannot_be_applied_gives_a_no_vote_and_no_record():
+def test_2pc_participant_votes_no_and_logs_nothing_if_an_operation_cannot_be_applied():
     core = made()
     cases = [
         ("not enough money", [TransactionOperation("1", A, "add", -101)], A),
@@ -167,7 +167,7 @@ def test_queued_reader_proceeds_when_the_writer_ahead_of_it_times_out():
 
 
 @pytest.mark.parametrize("commits", [True, False])
-def test_released_lock_goes_to_the_most_retried_waiter_with_the_new_state(commits):
+def test_released_2pc_lock_goes_to_the_most_retried_waiter_which_sees_the_new_state(commits):
     core, first, second, third = made(), id_at(), id_at(tried=1), id_at()
     prepare(core, first, -60)
     assert prepare(core, third, -60) == prepare(core, second, -1) == prepare(core, second, -1) == Step()
@@ -198,7 +198,7 @@ def test_readers_share_a_lock_and_a_writer_waits_for_all_of_them():
     assert core.state(A) == {"balance": 110}
 
 
-def test_stale_read_gives_a_retryable_no_vote():
+def test_2pc_participant_votes_a_retryable_no_if_the_transaction_read_stale_state():
     core, text, change = made(), '{"balance":100}', TransactionOperation("1", A, "add", -40)
     first = id_at()
     assert said(read(core, first, text, change)).vote.kind is VoteKind.YES
@@ -284,7 +284,7 @@ def test_in_doubt_participant_queries_the_coordinator_with_backoff():
 
 
 @pytest.mark.parametrize("kind", [StateKind.COMMITTING, StateKind.COMMITTED])
-def test_committed_status_response_commits_all_local_actors(kind):
+def test_2pc_participant_commits_all_its_actors_when_a_status_query_returns_committed(kind):
     core, identity = made(), id_at()
     prepare(core, identity)
     prepare(core, identity, actor=B)
@@ -326,7 +326,7 @@ def test_late_prepare_of_an_aborted_transaction_is_resolved_by_a_status_query():
     assert core.standing(A, identity) is Standing.ABORTED
 
 
-def test_prepare_older_than_the_pruned_history_gets_a_no_vote():
+def test_2pc_prepare_older_than_the_pruned_history_gets_a_no_vote():
     core, ids, pruned = made(), [id_at(created_at) for created_at in range(10, 20)], []
     for identity in ids:
         prepare(core, identity, 1)
@@ -345,7 +345,7 @@ def test_prepare_older_than_the_pruned_history_gets_a_no_vote():
     assert other.after[0].message.vote.kind is VoteKind.YES
 
 
-def test_in_doubt_transaction_is_flagged_once_queries_reach_maximum_backoff():
+def test_in_doubt_transaction_is_flagged_once_status_queries_reach_maximum_backoff():
     core, identity = made(), id_at()
     prepare(core, identity)
     assert core.on_status(identity, TransactionState(StateKind.UNKNOWN), 1.0) == Step()
@@ -357,7 +357,7 @@ def test_in_doubt_transaction_is_flagged_once_queries_reach_maximum_backoff():
     assert not core.is_left_alone(identity)
 
 
-def test_pruning_horizon_is_tracked_per_coordinator_log():
+def test_2pc_history_pruning_watermark_is_tracked_per_coordinator_log():
     core = made()
 
     def numbered(number, log_id):
@@ -371,14 +371,14 @@ def test_pruning_horizon_is_tracked_per_coordinator_log():
         assert said(prepare(core, numbered(1, log_id))).vote.kind is VoteKind.NO
 
 
-def test_pruning_horizon_survives_a_restart():
+def test_2pc_history_pruning_watermark_survives_a_restart():
     core = made()
     core.recover(Stored(horizons={(COORDINATOR, 0): 100}), 0.0)
     assert said(prepare(core, id_at(100))).vote.kind is VoteKind.NO
     assert said(prepare(core, id_at(101))).vote.kind is VoteKind.YES
 
 
-def test_in_doubt_vote_older_than_the_pruning_horizon_can_still_commit():
+def test_in_doubt_2pc_transaction_older_than_the_pruned_history_can_still_commit():
     core, old = made(), id_at(1)
     prepare(core, old, actor=B)
     for created_at in range(10, 20):
@@ -390,7 +390,7 @@ def test_in_doubt_vote_older_than_the_pruning_horizon_can_still_commit():
     assert said(core.commit(B, old, 0.0)).success
 
 
-def test_pruning_horizon_never_moves_backwards():
+def test_2pc_participant_history_pruning_watermark_never_moves_backwards():
     core, horizons = made(), []
     late = [id_at(created_at) for created_at in range(1, 6)]
     actors = [AddressableReference("Account", StringKey(str(number))) for number in range(5)]
@@ -406,7 +406,7 @@ def test_pruning_horizon_never_moves_backwards():
 
 
 @pytest.mark.slow
-def test_participant_retains_only_the_last_10000_aborts():
+def test_2pc_participant_retains_only_the_last_10000_aborts():
     core, first = made(), id_at()
     core.abort(A, first, "x", 0.0)
     for _ in range(10_000):

@@ -115,7 +115,7 @@ def commit(core, coordinator, name, created_at):
     return identity, core.commit(actor(name), identity, 0.0).lazy
 
 
-def test_history_of_the_least_recent_coordinator_is_pruned_to_a_horizon():
+def test_2pc_participant_prunes_the_history_of_the_least_recently_seen_coordinator():
     core = made()
     first, second = NodeId("first"), NodeId("second")
     past, _ = commit(core, first, "x", 10)
@@ -130,7 +130,7 @@ def test_history_of_the_least_recent_coordinator_is_pruned_to_a_horizon():
     assert prepare(core, second, "x", now=11)[1].kind is VoteKind.YES
 
 
-def test_abort_history_truncates_reasons_and_skips_overlong_actor_names():
+def test_2pc_abort_history_truncates_reasons_and_skips_overlong_actor_names():
     core, identity = made(), TransactionId.generate(HOSTILE)
     core.abort(actor("x"), identity, "y" * 5_000, 0.0)
     core.abort(actor("x" * 5_000), identity, "z", 0.0)

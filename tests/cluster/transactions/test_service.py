@@ -168,7 +168,7 @@ async def test_service_dispatches_prepare_commit_and_abort_to_the_participant():
 
 @pytest.mark.parametrize("message", [Prepare(ID, (operation("1"),)), Commit(ID), Abort(ID), QueryStatus(ID)])
 @pytest.mark.parametrize("fails", [None, TransactionRefused("no")])
-async def test_agreed_flag_replaces_a_successful_reply_only_when_requested(message, fails):
+async def test_2pc_participant_shortens_a_success_reply_to_a_flag_only_if_the_sender_opts_in(message, fails):
     """The sender gets the same outcome either way. Nodes of earlier releases do not ask for the short form."""
     service = serving((A, Recorder(fails)), clock=lambda: 0.0)
     full = await service.send_transaction_message(request(message))
@@ -179,7 +179,7 @@ async def test_agreed_flag_replaces_a_successful_reply_only_when_requested(messa
     assert short.reply == (None if usual else full.reply)
 
 
-async def test_a_broadcast_starts_tasks_only_for_participants_that_wait():
+async def test_2pc_broadcast_starts_tasks_only_for_participants_that_block():
     tasks, all_here = [], anyio.Event()
 
     class Participant:
@@ -341,7 +341,7 @@ async def test_status_query_is_routed_to_the_coordinator_or_participant_it_targe
     assert answer.state.kind is StateKind.COMMITTING
 
 
-async def test_status_response_is_applied_only_if_it_carries_a_decision():
+async def test_2pc_participant_acts_on_a_status_response_only_if_it_carries_a_decision():
     one = Recorder()
     service = serving((A, one))
 
@@ -357,7 +357,7 @@ async def test_status_response_is_applied_only_if_it_carries_a_decision():
     assert one.heard == [("commit",), ("abort", "late")]
 
 
-async def test_peers_without_inline_replies_get_them_as_separate_messages():
+async def test_2pc_votes_and_acks_go_in_separate_rpcs_to_peers_that_do_not_read_them_from_responses():
     outbox = Outbox()
     service = serving((A, Recorder()), coordinator=Coordinator(), sender=outbox)
     for message, answer in (
@@ -453,7 +453,7 @@ async def test_durable_participants_ignore_duplicates_and_reject_contradictions(
 
 @pytest.mark.parametrize("failure", [NodeNotFound("it is not known"), RuntimeError("a bug")])
 @pytest.mark.parametrize("message", [Prepare(ID, (operation("1"),)), Commit(ID), Abort(ID, "no"), QueryStatus(ID)])
-async def test_request_succeeds_and_logs_when_its_separate_reply_is_undeliverable(message, failure, caplog):
+async def test_2pc_request_succeeds_and_logs_if_its_reply_by_separate_rpc_is_undeliverable(message, failure, caplog):
     class Nobody(Outbox):
         async def send_message(self, *_, **__):
             raise failure
@@ -477,7 +477,7 @@ async def test_participant_sends_its_status_to_the_coordinator_named_in_the_id()
     assert isinstance(answer, StatusResponse)
 
 
-async def test_read_returns_the_state_only_for_participants_that_support_it():
+async def test_2pc_read_returns_the_state_only_for_participants_that_support_it():
     class Readable(Recorder):
         async def read(self):
             return '{"x":1}'

@@ -27,7 +27,7 @@ def test_file_reads_return_what_was_written_at_any_offset(files, tmp_path):
     again.close()
 
 
-def test_open_truncates_with_create_and_needs_an_existing_file_without(files, tmp_path):
+def test_file_open_truncates_with_the_create_flag_and_otherwise_needs_an_existing_file(files, tmp_path):
     with pytest.raises(FileNotFoundError):
         files.open(tmp_path / "a")
     for _ in range(2):
@@ -72,7 +72,7 @@ def test_file_lock_is_exclusive_until_released(files, tmp_path):
 
 
 @pytest.mark.parametrize("replaced", [False, True])
-def test_lock_is_not_held_after_its_file_is_deleted(files, tmp_path, replaced):
+def test_file_lock_is_not_held_after_its_file_is_deleted(files, tmp_path, replaced):
     """Another process could create and lock a new file of that name."""
     lock = files.lock(tmp_path / "lock")
     files.remove(tmp_path / "lock")

@@ -60,7 +60,7 @@ async def assert_refused(start, folder, text):
 
 @every_store
 @pytest.mark.parametrize("name", ["data.mdb", "member/wal", "log-notes.txt", "manifest.v3"])
-async def test_unknown_files_are_refused_before_anything_is_written(tmp_path, start, name):
+async def test_wal_folder_with_unknown_files_is_rejected_before_anything_is_written(tmp_path, start, name):
     (tmp_path / name).parent.mkdir(exist_ok=True)
     (tmp_path / name).write_text("data")
     await assert_refused(start, tmp_path, f"not recognised .*'{name.partition('/')[0]}'")
@@ -69,13 +69,13 @@ async def test_unknown_files_are_refused_before_anything_is_written(tmp_path, st
 
 @every_log
 @pytest.mark.parametrize("name", ["manifest", "state", "snapshot"])
-async def test_another_programs_file_with_a_known_name_is_refused(tmp_path, start, name):
+async def test_wal_rejects_a_foreign_file_that_has_the_name_of_a_wal_file(tmp_path, start, name):
     (tmp_path / name).write_text("not ours")
     await assert_refused(start, tmp_path, "not recognised")
 
 
 @every_store
-async def test_store_opens_beside_harmless_files_and_leaves_them_untouched(tmp_path, start):
+async def test_wal_opens_beside_unrelated_files_and_leaves_them_untouched(tmp_path, start):
     for name in ("lost+found", "empty"):
         (tmp_path / name).mkdir()
     harmless = [tmp_path / name for name in (".DS_Store", ".gitkeep", "Thumbs.db", "lost+found/#12")]
@@ -98,7 +98,7 @@ def rewrite_manifest(path, old, new):
 @pytest.mark.parametrize(
     ("new", "text"), [(b'"format": 2', "newer format"), (b'"format": 1, "more": 1', "not recognised")]
 )
-async def test_another_manifest_version_is_refused_before_other_files_are_read(tmp_path, start, new, text):
+async def test_wal_with_an_unknown_manifest_version_is_rejected_before_other_files_are_read(tmp_path, start, new, text):
     await start(tmp_path)
     rewrite_manifest(tmp_path / "manifest", b'"format": 1', new)
     (tmp_path / "mark").write_text("a later format of the mark")
@@ -113,7 +113,7 @@ async def test_data_folder_with_a_log_of_a_newer_format_is_rejected(tmp_path, st
 
 
 @every_log
-async def test_a_log_whose_manifest_has_another_name_is_refused(tmp_path, start):
+async def test_wal_with_a_renamed_manifest_is_rejected(tmp_path, start):
     await start(tmp_path)
     (tmp_path / "manifest").rename(tmp_path / "manifest.v3")
     await assert_refused(start, tmp_path, "not recognised")
@@ -122,7 +122,7 @@ async def test_a_log_whose_manifest_has_another_name_is_refused(tmp_path, start)
 @pytest.mark.parametrize(
     ("start", "name"), [(raft, "tx/votes"), (decisions, "tx/votes"), (votes, "tx/decisions"), (votes, "raft")]
 )
-async def test_the_log_of_another_store_is_refused(tmp_path, start, name):
+async def test_wal_written_by_a_different_component_is_rejected(tmp_path, start, name):
     write_logs(tmp_path, UNSYNCED)
     before = contents(tmp_path)
     with pytest.raises(StorageError, match="records that are not recognised"):
@@ -130,7 +130,7 @@ async def test_the_log_of_another_store_is_refused(tmp_path, start, name):
     assert {name for name, data in contents(tmp_path).items() if before.get(name) != data} <= {f"{name}/mark"}
 
 
-async def test_records_of_an_unreleased_version_are_refused(tmp_path):
+async def test_2pc_log_records_in_an_unreleased_format_are_rejected(tmp_path):
     with closing(RecordLog(tmp_path, advice="", files=UNSYNCED)) as log:
         log.load()
         log.append([b'["pruned","default:n1",1000]'])
@@ -162,7 +162,7 @@ async def test_raft_and_transactions_may_share_a_folder(tmp_path, first, second,
     assert {"manifest", "votes"} <= {path.name for path in tmp_path.rglob("*")}
 
 
-def test_replace_damaged_leaves_other_files_where_they_are(tmp_path):
+def test_replacing_a_corrupt_raft_log_leaves_unrelated_files_in_place(tmp_path):
     write_logs(tmp_path, UNSYNCED)
     others = [tmp_path / "raft" / name for name in ("log-notes.txt", "damaged-disk.txt")]
     for path in others:

@@ -51,7 +51,7 @@ def kept(folder):
 
 @STORES
 @pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.slow)])
-def test_two_crashes_during_a_migration_lose_no_data(old, tmp_path, part, read, stride):
+def test_two_crashes_during_a_log_migration_lose_no_data(old, tmp_path, part, read, stride):
     expected, originals, steps = migrated(old / part, read, tmp_path / "whole")
     for at in range(0, len(steps), stride):
         folder = shutil.copytree(old / part, tmp_path / str(at))
@@ -66,7 +66,7 @@ def test_two_crashes_during_a_migration_lose_no_data(old, tmp_path, part, read, 
 @STORES
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
-def test_sigkill_at_any_migration_step_loses_no_data(old, tmp_path, part, read):
+def test_sigkill_at_any_log_migration_step_loses_no_data(old, tmp_path, part, read):
     expected, originals, steps = migrated(old / part, read, tmp_path / "whole")
     command = [sys.executable, "-m", "support.crashing_files", read.__name__, old / part, tmp_path / "killed"]
     subprocess.run(command, cwd=Path(__file__).parents[2], check=True, timeout=3 * HANG)
@@ -77,7 +77,7 @@ def test_sigkill_at_any_migration_step_loses_no_data(old, tmp_path, part, read):
 
 
 @STORES
-def test_each_migration_phase_is_synced_before_the_next_starts(old, tmp_path, part, read):
+def test_each_log_migration_phase_is_synced_before_the_next_starts(old, tmp_path, part, read):
     """A power failure may undo whatever is not synced."""
     unsynced, states = set(), 0
     for operation, *paths in migrated(old / part, read, tmp_path / "whole")[2]:
@@ -94,7 +94,7 @@ def test_each_migration_phase_is_synced_before_the_next_starts(old, tmp_path, pa
 
 
 @STORES
-def test_a_migration_that_fails_on_a_full_disk_continues_at_the_next_start(old, tmp_path, part, read):
+def test_a_log_migration_that_fails_on_a_full_disk_continues_at_the_next_start(old, tmp_path, part, read):
     def fail():
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -121,12 +121,12 @@ def test_migration_keeps_the_original_raft_files_and_does_not_reread_them(old):
     assert (hard_state, entries[-1]) == (HardState(4), Entry(4, 28))
 
 
-def test_databases_kept_by_a_migration_can_be_migrated_again(old, tmp_path):
+def test_sqlite_originals_kept_by_a_log_migration_can_be_migrated_again(old, tmp_path):
     expected = read_votes(old / "tx")
     assert read_votes(shutil.copytree(old / "tx/votes/format-1", tmp_path / "again")) == expected
 
 
-def test_a_second_migration_keeps_the_originals_of_the_first(old):
+def test_a_second_log_migration_keeps_the_originals_of_the_first(old):
     folder = old / "tx"
     expected = read_decisions(folder)
     shutil.copy(folder / "decisions/format-1/decisions.db", folder)
@@ -151,7 +151,7 @@ def flip(path):
         ("state", Path.unlink, "current term is lower"),
     ],
 )
-def test_corrupt_format_1_raft_files_are_untouched_even_with_replace_damaged(old, name, spoil, reason):
+def test_corrupt_legacy_raft_files_are_untouched_even_if_replacement_is_enabled(old, name, spoil, reason):
     folder = old / "segments"
     spoil(folder / name)
     before = contents(folder)
@@ -166,7 +166,7 @@ def append_command(folder, command):
     (folder / "log-000000000005").write_bytes(head + content)
 
 
-def test_infinities_of_format_1_are_applied_and_restored(old):
+def test_infinite_floats_in_a_legacy_raft_log_are_applied_and_survive_a_snapshot(old):
     append_command(old / "segments", b'{"Put":{"key":"k","value":-Infinity}}')
     storage, store, restored = DurableStorage(old / "segments"), KeyValueStore(), KeyValueStore()
     with closing(storage):
@@ -197,7 +197,7 @@ def execute(path, statement):
         (lambda path: path.write_bytes(b"no database" * 50), "not recognised"),
     ],
 )
-def test_an_unknown_database_is_refused_and_left_unchanged(tmp_path, spoil, reason):
+def test_log_migration_rejects_an_unknown_sqlite_database_and_leaves_it_unchanged(tmp_path, spoil, reason):
     folder = unpack("18dab76", tmp_path) / "tx"
     spoil(folder / "votes.db")
     before = (folder / "votes.db").read_bytes()
@@ -215,12 +215,12 @@ def test_a_write_ahead_log_without_its_database_is_not_treated_as_empty(old, spo
     assert (old / "tx/votes.db-wal").stat().st_size
 
 
-def test_a_database_whose_tables_were_never_created_is_empty(tmp_path):
+def test_legacy_sqlite_2pc_log_without_tables_is_read_as_empty(tmp_path):
     (tmp_path / "decisions.db").touch()
     assert read_decisions(tmp_path) == []
 
 
-def test_files_that_the_old_release_still_uses_are_not_moved(old):
+def test_log_migration_does_not_move_files_locked_by_a_running_older_release(old):
     lock = LocalFiles().lock(old / "segments/lock")
     with pytest.raises(StorageError, match="in use by another process"):
         read_raft(old / "segments")
@@ -235,7 +235,7 @@ def test_files_that_the_old_release_still_uses_are_not_moved(old):
 # --- after 3c412de has opened a folder of format 1 -----------------------------------------------
 
 
-def test_a_raft_folder_that_was_reported_as_damaged_is_migrated(old, tmp_path):
+def test_legacy_raft_folder_with_a_leftover_wal_marker_file_is_migrated(old, tmp_path):
     expected = migrated(old / "segments", read_raft, tmp_path / "whole")[0]
     (old / "segments/mark").touch()
     assert read_raft(old / "segments") == expected
@@ -251,7 +251,7 @@ def test_votes_are_migrated_into_an_existing_empty_vote_log(old, tmp_path):
 @pytest.mark.parametrize(
     ("part", "name", "read"), [("raft", "segments/state", read_raft), ("tx", "tx/votes.db", read_votes)]
 )
-def test_newer_data_is_not_replaced_by_format_1(old, tmp_path, caplog, part, name, read):
+def test_legacy_log_file_beside_a_current_wal_is_ignored_with_a_warning(old, tmp_path, caplog, part, name, read):
     write_logs(tmp_path, UNSYNCED)
     expected = read(tmp_path / part)
     unused = Path(shutil.copy(old / name, tmp_path / part))
@@ -260,7 +260,7 @@ def test_newer_data_is_not_replaced_by_format_1(old, tmp_path, caplog, part, nam
     assert unused.read_bytes() == (old / name).read_bytes()
 
 
-def test_a_lost_manifest_does_not_bring_format_1_back(old, tmp_path):
+def test_wal_with_a_lost_manifest_raises_instead_of_falling_back_to_legacy_files(old, tmp_path):
     write_logs(tmp_path, UNSYNCED)
     shutil.copy(old / "segments/state", tmp_path / "raft")
     for name in ("manifest", "mark"):
@@ -299,13 +299,13 @@ def test_deprecated_sqlite_log_classes_migrate_their_files_and_keep_working(old,
             assert log.load() == votes
 
 
-def test_an_unfinished_migration_is_not_opened_by_another_path_as_empty(tmp_path):
+def test_opening_the_target_folder_of_an_unfinished_log_migration_raises(tmp_path):
     (tmp_path / "n1.db.d/format-1.moving").mkdir(0o700, parents=True)
     with pytest.raises(StorageError, match="unfinished migration"):
         DiskLog(tmp_path / "n1.db.d", files=UNSYNCED).load()
 
 
-def test_durable_storage_calls_its_sync_argument(tmp_path):
+def test_raft_disk_storage_still_calls_its_deprecated_fsync_callback(tmp_path):
     synced = []
     with pytest.deprecated_call(match="sync="):
         storage = DurableStorage(tmp_path, sync=lambda descriptor: synced.append(os.fstat(descriptor).st_ino))

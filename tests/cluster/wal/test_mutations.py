@@ -25,8 +25,8 @@ def order(tmp_path, copies):
 
 
 def flips(tmp_path, copies):
-    LOG.test_flipped_bit_in_a_segment_is_detected(tmp_path / "marked", copies, True, LOG.BATCHES[2])
-    LOG.test_flipped_bit_in_a_segment_is_detected(
+    LOG.test_flipped_bit_in_a_wal_segment_is_detected(tmp_path / "marked", copies, True, LOG.BATCHES[2])
+    LOG.test_flipped_bit_in_a_wal_segment_is_detected(
         tmp_path / "sparse", copies, False, [bytes(600) + b"\x01" + bytes(1500)]
     )
 
@@ -53,7 +53,7 @@ def old(tmp_path, copies):
 
 
 def old_manifest(tmp_path, copies):
-    LOG.test_manifest_from_before_a_checkpoint_is_rejected(tmp_path)
+    LOG.test_stale_wal_manifest_from_before_a_checkpoint_is_rejected(tmp_path)
 
 
 def compaction(tmp_path, copies):

@@ -120,7 +120,7 @@ def test_full_segments_roll_over_and_are_deleted_after_a_checkpoint(tmp_path):
     assert len(list(tmp_path.glob("checkpoint-*"))) == 1
 
 
-def test_a_checkpoint_is_due_when_the_log_is_much_larger_than_the_state(tmp_path):
+def test_wal_checkpoint_is_due_when_the_log_is_much_larger_than_the_state(tmp_path):
     """So each record pays for a small part of it, however large the state is."""
     log = open_log(tmp_path)
     log.load()
@@ -153,7 +153,7 @@ def test_failed_checkpoint_leaves_the_wal_unchanged_and_usable(tmp_path):
     assert read(tmp_path) == ([], [b"one", b"two"])
 
 
-def test_checkpoint_allows_concurrent_appends_and_is_dropped_if_overtaken(tmp_path):
+def test_wal_checkpoint_allows_concurrent_appends_and_yields_to_a_newer_checkpoint(tmp_path):
     log = open_log(tmp_path)
     log.load()
     log.append([b"before"])
@@ -367,7 +367,7 @@ def test_wal_crash_between_any_two_file_operations_loses_nothing(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("acknowledged", [True, False])
 @pytest.mark.parametrize("last", [BATCHES[2], [b"a" * 520], [bytes(600) + b"\x01" + bytes(1500)]])
-def test_flipped_bit_in_a_segment_is_detected(tmp_path, copies, acknowledged, last):
+def test_flipped_bit_in_a_wal_segment_is_detected(tmp_path, copies, acknowledged, last):
     """Wherever it is: in the last record too, and even after a power cut, when the mark knows nothing of that."""
     whole = tmp_path / "whole"
     write(whole, BATCHES[:2])
@@ -387,7 +387,7 @@ def test_flipped_bit_in_a_segment_is_detected(tmp_path, copies, acknowledged, la
 
 
 @pytest.mark.slow
-def test_flipped_bit_in_manifest_mark_or_checkpoint_is_detected_or_harmless(tmp_path):
+def test_flipped_bit_in_wal_metadata_or_checkpoint_is_detected_or_harmless(tmp_path):
     whole = tmp_path
     write(whole, BATCHES)
     log = open_log(whole)
@@ -489,7 +489,7 @@ def test_stale_copy_of_a_wal_file_is_detected(tmp_path, copies):
                 read(directory)
 
 
-def test_manifest_from_before_a_checkpoint_is_rejected(tmp_path):
+def test_stale_wal_manifest_from_before_a_checkpoint_is_rejected(tmp_path):
     """All the files that it names still exist, but the checkpointed state would be lost."""
     write(tmp_path, BATCHES)
     manifest = (tmp_path / "manifest").read_bytes()

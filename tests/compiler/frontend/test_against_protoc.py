@@ -65,7 +65,7 @@ def test_conformance_protos_compile_to_the_same_descriptors_as_with_protoc(peer,
     assert compare_folder(peer, include) >= 6
 
 
-def test_protoc_rejects_the_invalid_files_too(peer, tmp_path):
+def test_protoc_rejects_the_same_invalid_protos_as_our_parser(peer, tmp_path):
     for source, _ in INVALID:
         (tmp_path / "test.proto").write_text(source, "utf-8")
         assert peer.by_protoc("test.proto", tmp_path, SAMPLES) is None, source

@@ -31,7 +31,7 @@ def errors(read, source):
 
 
 @pytest.mark.parametrize(("source", "reason"), INVALID, ids=[reason for _, reason in INVALID])
-def test_invalid_file_is_rejected_with_a_position(read, source, reason):
+def test_invalid_proto_file_is_rejected_with_line_and_column(read, source, reason):
     [(line, column, _), *_] = [error for error in errors(read, source) if reason in error[2]]
     assert 0 < column <= len(source.splitlines()[line - 1]) + 1
 
@@ -53,7 +53,7 @@ def test_proto2_defaults_groups_and_comments_reach_the_descriptor(read):
     )
 
 
-def test_custom_options_are_encoded(read):
+def test_proto_compiler_encodes_custom_options_in_the_descriptor(read):
     file = read((SAMPLES / "three.proto").read_bytes())
     assert file.options.SerializeToString().hex() == "85b5180000c0bf" + "8ab518020102"
     literal = file.service[0].method[3].options.SerializeToString()
@@ -70,7 +70,7 @@ def test_edition_features_and_option_imports_reach_the_descriptor(read):
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "latin-1", "utf-16", "utf-16-le", "utf-16-be"])
-def test_encoding_and_line_ends_make_no_difference(read, encoding, newline):
+def test_proto_parser_result_is_independent_of_text_encoding_and_line_endings(read, encoding, newline):
     assert read(COMMENTED.replace("\n", newline).encode(encoding)) == read(COMMENTED)
 
 
@@ -85,7 +85,7 @@ def test_binary_proto_file_reports_at_most_100_errors(read):
 
 
 @pytest.mark.parametrize("value", ["{ next " * 100 + "{}" + "}" * 100, "{ limit: " + "9" * 10_000 + " }"])
-def test_extreme_option_value_is_an_error(read, value):
+def test_proto_parser_rejects_an_oversized_or_too_deeply_nested_option_value(read, value):
     source = f'{P3} import "three.proto"; message M {{}} service S {{ rpc R(M) returns (M) {{'
     [(_, _, text)] = errors(read, f"{source} option (lib.three.rule) = {value}; }} }}")
     assert re.search("nested more than 64|expected an integer", text)

@@ -89,7 +89,7 @@ async def test_native_stubs_and_services_work_with_the_grpclib_compat_classes():
         assert (await call).status == ServingStatus.SERVING
 
 
-async def test_closed_compat_channel_reopens_unless_it_came_from_channel_for():
+async def test_closed_grpclib_style_channel_reopens_unless_it_is_an_in_memory_test_channel():
     service = GrpcHealthService(HealthRegistry())
     async with testing.ChannelFor([service]) as channel:
         channel.close()

@@ -18,7 +18,7 @@ def opened(now=0.0, policy=POLICY):
     return breaker
 
 
-def test_breaker_opens_only_after_consecutive_failures():
+def test_circuit_breaker_opens_only_after_consecutive_failures():
     breaker = CircuitBreaker(POLICY)
     for outcome in ("failed", "failed", "succeeded", "failed", "failed"):
         ticket = breaker.begin(0.0)
@@ -29,7 +29,7 @@ def test_breaker_opens_only_after_consecutive_failures():
     assert breaker.state is BreakerState.OPEN
 
 
-def test_open_breaker_rejects_calls_then_admits_one_probe_after_isolation():
+def test_open_circuit_breaker_rejects_calls_then_admits_one_probe_after_its_timeout():
     breaker = opened()
     assert breaker.refuses(9.9)
     assert breaker.begin(9.9) is None
@@ -40,7 +40,7 @@ def test_open_breaker_rejects_calls_then_admits_one_probe_after_isolation():
     assert "1 of 1 probes" in repr(breaker)
 
 
-def test_half_open_breaker_doubles_allowed_probes_with_each_success():
+def test_half_open_circuit_breaker_doubles_allowed_probes_with_each_success():
     breaker = opened()
     sizes = []
     while breaker.state is not BreakerState.CLOSED:
@@ -55,7 +55,7 @@ def test_half_open_breaker_doubles_allowed_probes_with_each_success():
     assert all(breaker.begin(10.0) is not None for _ in range(100))
 
 
-def test_failed_probe_doubles_breaker_isolation_up_to_the_maximum():
+def test_failed_probe_doubles_the_circuit_breaker_open_period_up_to_the_maximum():
     breaker, now, lengths = opened(), 0.0, []
     for _ in range(4):
         length = 0.0
@@ -67,7 +67,7 @@ def test_failed_probe_doubles_breaker_isolation_up_to_the_maximum():
     assert lengths == [10.0, 20.0, 35.0, 35.0]
 
 
-def test_breaker_isolation_time_is_constant_by_default():
+def test_circuit_breaker_open_period_is_constant_by_default():
     """By default every one is as long as the first: what comes back is found as soon after a day as after a minute."""
     policy = BreakerPolicy()
     assert (policy.isolation, policy.max_isolation) == (5.0, None)
@@ -79,7 +79,7 @@ def test_breaker_isolation_time_is_constant_by_default():
     assert breaker.isolated(now + 9) == 0.0
 
 
-def test_breaker_recovery_resets_the_isolation_time():
+def test_circuit_breaker_recovery_resets_the_open_period():
     breaker = opened()
     now = 10.0
     breaker.failed(breaker.begin(now), now)
@@ -92,7 +92,7 @@ def test_breaker_recovery_resets_the_isolation_time():
     assert not breaker.refuses(now + 10.0)
 
 
-def test_breaker_ignores_results_of_calls_started_before_a_state_change():
+def test_circuit_breaker_ignores_results_of_calls_started_before_a_state_change():
     breaker = CircuitBreaker(POLICY)
     late = [breaker.begin(0.0) for _ in range(6)]
     for ticket in late[:3]:
@@ -107,13 +107,13 @@ def test_breaker_ignores_results_of_calls_started_before_a_state_change():
     assert "0 of 2 probes" in repr(breaker)
 
 
-def test_abandoned_breaker_probe_frees_its_slot():
+def test_abandoned_circuit_breaker_probe_frees_its_slot():
     breaker = opened()
     breaker.abandoned(breaker.begin(10.0))
     assert breaker.begin(10.0) is not None
 
 
-def test_unfinished_probe_blocks_other_probes_for_one_isolation_at_most():
+def test_circuit_breaker_allows_a_new_probe_when_one_hangs_for_a_full_open_period():
     breaker = opened()
     assert breaker.begin(10.0) is not None
     assert breaker.begin(19.9) is None
@@ -130,6 +130,6 @@ def test_unfinished_probe_blocks_other_probes_for_one_isolation_at_most():
         {"max_isolation": 1.0},
     ],
 )
-def test_invalid_breaker_policy_is_rejected(wrong):
+def test_invalid_circuit_breaker_policy_is_rejected(wrong):
     with pytest.raises(ConfigurationError, match="BreakerPolicy"):
         BreakerPolicy(**wrong)

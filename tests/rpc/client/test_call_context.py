@@ -73,7 +73,7 @@ async def test_replacing_transport_in_a_context_copy_does_not_affect_the_channel
         assert await stub.unary(b"x") == b"x"
 
 
-def test_call_context_is_frozen_and_shares_the_channels_components():
+def test_client_call_context_is_immutable_and_shares_the_channels_transport_and_codec():
     mine = channel()
     context = mine.context
     assert context.transport is mine.transport
@@ -85,7 +85,7 @@ def test_call_context_is_frozen_and_shares_the_channels_components():
         context.codec = RawCodec()
 
 
-def test_internal_call_context_drops_interceptors_listeners_and_service_config():
+def test_channel_internal_rpcs_skip_interceptors_listeners_and_service_config():
     mine = channel(settings=ChannelSettings(authority="shop", user_agent="me"))
     listen(mine, SendRequest, None)
     there = Nowhere()
@@ -141,7 +141,7 @@ def table(settings=FAST, config=None):
     )
 
 
-def test_method_table_caches_entries_by_path_and_compression():
+def test_channel_caches_request_headers_by_path_and_compression():
     methods = table(ChannelSettings(compression="gzip"))
     found = methods.find(PATH)
     assert found.compression == "gzip"

@@ -121,7 +121,7 @@ async def test_batch_of_messages_is_flushed_in_two_or_three_writes(calls, parts)
                     assert await stream.recv_message() == b"4"
 
 
-async def test_a_socket_that_fills_within_a_batch_leaves_the_rest_to_the_writer(monkeypatch):
+async def test_batched_requests_all_arrive_after_a_partial_socket_write(monkeypatch):
     send, room = SocketStream._send_some, [7]
 
     def send_until_full(self, pieces):

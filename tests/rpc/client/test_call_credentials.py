@@ -83,7 +83,7 @@ async def test_raw_metadata_has_grpc_keys_and_survives_interceptors():
         RawMetadata({"grpc-status": "0"})
 
 
-async def test_only_a_raw_path_may_lack_the_slash():
+async def test_method_path_without_a_leading_slash_is_rejected_unless_marked_raw():
     async with running() as (_, channel, _):
         with pytest.raises(LocalProtocolError):
             channel.request("Method", Cardinality.UNARY_UNARY, bytes, bytes)

@@ -257,7 +257,7 @@ async def test_connector_exception_is_quoted_in_the_call_error():
             await EchoStub(channel).unary(b"x")
 
 
-async def test_foreign_cancellation_in_connector_fails_the_call_as_unavailable(anyio_backend):
+async def test_stray_cancelled_error_in_connector_fails_the_call_as_unavailable(anyio_backend):
     """On asyncio a connector may await something that was cancelled: UNAVAILABLE, and the channel goes on."""
     if anyio_backend == "trio":
         return  # nobody can make a Cancelled there

@@ -269,7 +269,7 @@ async def test_calls_inside_a_handler_inherit_the_deadline():
     assert 0 < shorter <= LONG / 2 + rounded
 
 
-async def test_the_outer_deadline_ends_the_inner_call():
+async def test_callers_deadline_also_ends_the_handlers_downstream_call():
     """When the time is up, the caller, the handler, its own call and the handler of that all end."""
     ended = []
 

@@ -273,7 +273,7 @@ async def test_response_ending_without_trailers_is_unknown():
     ("early", "body", "status"),
     [("0", message(b"x"), Status.UNKNOWN), ("5", message(b"x"), Status.UNKNOWN), ("5", b"", Status.NOT_FOUND)],
 )
-async def test_a_status_in_the_headers_is_valid_only_for_an_empty_body(early, body, status):
+async def test_grpc_status_in_response_headers_is_valid_only_for_an_empty_body(early, body, status):
     def answer(peer, stream_id):
         return peer.headers(stream_id, [*OK_HEADERS, ("grpc-status", early)]), peer.data(stream_id, body, end=True)
 

@@ -81,7 +81,7 @@ async def test_calls_above_goaway_last_stream_id_are_retried_transparently():
         await assert_no_leaks(channel)
 
 
-async def test_a_refused_stream_is_tried_again():
+async def test_call_reset_with_refused_stream_is_retried_on_the_same_connection():
     """REFUSED_STREAM on the same connection: the whole of a finished request is replayed once."""
 
     async def first(peer, served):

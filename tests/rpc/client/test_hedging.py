@@ -154,7 +154,7 @@ async def asked(backend, *, config=None, **options):
         await finished(channel)
 
 
-async def test_no_hedge_for_a_quick_answer():
+async def test_call_answered_within_the_hedging_delay_is_sent_only_once():
     """A call that is answered within the delay is sent once."""
     backend = Backend(b"fine")
     async with served(backend) as (channel, stub, delays):
@@ -751,7 +751,7 @@ def test_hedging_continues_only_after_non_fatal_statuses():
     assert not given.frozen
 
 
-def test_negative_pushback_freezes_hedge_state():
+def test_negative_server_pushback_prevents_further_hedged_attempts():
     given = hedges()
     assert given.take() == 0
     assert given.failed(Status.UNAVAILABLE, -1.0)
@@ -844,7 +844,7 @@ class Attempts:
         return f"<{len(self.streams)} attempts>"
 
 
-async def test_fanout_forwards_messages_end_and_reset_to_every_attempt():
+async def test_hedged_call_forwards_messages_end_and_reset_to_every_attempt():
     attempts = Attempts(Kept(), Kept(has_room=False))
     fanout = attempts.fanout
     assert fanout.send(b"1") is True  # never waits for room: the replay buffer bounds what is queued
@@ -857,7 +857,7 @@ async def test_fanout_forwards_messages_end_and_reset_to_every_attempt():
     assert repr(attempts) in repr(fanout)
 
 
-async def test_committed_fanout_sends_only_to_the_chosen_attempt():
+async def test_committed_hedged_call_sends_only_to_the_chosen_attempt():
     attempts = Attempts(Kept(has_room=False), Kept())
     attempts.committed = True
     assert attempts.fanout.send(b"1") is False
@@ -866,14 +866,14 @@ async def test_committed_fanout_sends_only_to_the_chosen_attempt():
 
 
 @pytest.mark.parametrize("streams", [(), (Kept(failure=GONE),)], ids=["none", "failed"])
-async def test_fanout_drops_a_message_when_no_attempt_is_alive(streams):
+async def test_hedged_call_drops_a_message_when_no_attempt_is_alive(streams):
     attempts = Attempts(*streams)
     attempts.committed = True
     assert attempts.fanout.send(b"1") is True
     assert [stream.did for stream in attempts.streams] == [[] for _ in streams]
 
 
-async def test_fanout_applies_no_backpressure_without_a_chosen_attempt():
+async def test_hedged_call_applies_no_backpressure_before_committing_to_an_attempt():
     attempts = Attempts(Kept(), Kept())
     await attempts.fanout.room()
     attempts.streams.clear()
@@ -881,7 +881,7 @@ async def test_fanout_applies_no_backpressure_without_a_chosen_attempt():
     await attempts.fanout.room()
 
 
-async def test_fanout_receive_blocks_until_an_attempt_is_chosen():
+async def test_hedged_call_receive_blocks_until_an_attempt_is_chosen():
     attempts = Attempts(Kept())
     fanout = attempts.fanout
     got = []
@@ -903,7 +903,7 @@ async def test_fanout_receive_blocks_until_an_attempt_is_chosen():
     assert not fanout.awaited
 
 
-async def test_cancelled_fanout_receiver_rechecks_the_attempts():
+async def test_hedged_call_rechecks_its_attempts_when_its_receiver_is_cancelled():
     """The attempts are reviewed on its way out: it may have been the one that was woken for the answer."""
     attempts = Attempts(Kept())
     async with anyio.create_task_group() as tasks:
@@ -914,7 +914,7 @@ async def test_cancelled_fanout_receiver_rechecks_the_attempts():
     assert attempts.reviews == before + 1
 
 
-async def test_fanout_failure_wakes_receiver_and_release_frees_all_attempts():
+async def test_hedged_call_wakes_its_receiver_on_failure_and_frees_all_attempts_on_release():
     attempts = Attempts(Kept())
     fanout = attempts.fanout
     fanout.wake()  # with nobody there

@@ -478,7 +478,7 @@ async def test_channel_rejects_a_non_callable_interceptor():
         Channel("localhost:1", interceptors=["log"])
 
 
-async def test_without_interceptors_there_is_no_chain():
+async def test_channel_and_server_without_interceptors_install_no_call_hooks():
     """Nothing is composed, and a call has no hooks."""
     async with in_memory() as (server, channel, _):
         assert channel.context.chain is None

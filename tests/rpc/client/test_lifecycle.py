@@ -32,7 +32,7 @@ def retrying(backoff):
     return ServiceConfig(methods=(MethodConfig(retry=policy),), throttling=throttling)
 
 
-async def test_successful_call_is_delivered_then_closed():
+async def test_successful_client_call_goes_from_idle_to_closed_with_status_ok():
     """A call that succeeds never has a failure."""
     async with in_memory() as (_, channel, _):
         async with request(channel) as stream:
@@ -46,7 +46,7 @@ async def test_successful_call_is_delivered_then_closed():
         assert (call.state, call.failure, stream.status) == (CallState.CLOSED, None, Status.OK)
 
 
-async def test_first_failure_wins_and_is_delivered_by_the_next_operation():
+async def test_client_call_keeps_its_first_failure_and_raises_it_on_the_next_operation():
     """Later failures do not replace it."""
     async with in_memory() as (_, channel, _), request(channel) as stream:
         await stream.send_message(b"x")

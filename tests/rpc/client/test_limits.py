@@ -49,7 +49,7 @@ async def test_explicit_max_elements_is_not_raised_by_the_message_size_limit():
 @pytest.mark.parametrize("compression", [None, "gzip"])
 @pytest.mark.parametrize("name", ["max_receive_message", "max_send_message"])
 @pytest.mark.parametrize(("side", "kind"), [("settings", ServerSettings), ("channel_settings", ChannelSettings)])
-async def test_a_size_error_names_the_setting(side, kind, name, compression):
+async def test_message_size_error_names_the_limit_setting_that_was_exceeded(side, kind, name, compression):
     options = {"settings": ServerSettings(compression=compression)}
     options["channel_settings"] = ChannelSettings(compression=compression)
     options[side] = kind(compression=compression, **{name: 100})

@@ -132,7 +132,7 @@ async def test_first_pooled_call_after_an_unnoticed_outage_succeeds(length):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("length", LENGTHS)
-async def test_background_probe_reconnects_and_half_opens_the_breaker(length):
+async def test_background_probe_reconnects_and_half_opens_the_circuit_breaker(length):
     async with node() as there, pooled(there) as (pool, stub):
         await there.leave()
         await calling(stub, length, pause=max(0.2, length / 300))
@@ -145,7 +145,7 @@ async def test_background_probe_reconnects_and_half_opens_the_breaker(length):
         assert len(there.network.connects) == connects
 
 
-async def test_call_reuses_the_probes_connection_when_the_old_one_has_expired():
+async def test_call_after_an_outage_reuses_the_connection_opened_by_the_circuit_breaker_probe():
     """A connection that has reached its age meanwhile is not made anew: the call would make another."""
     async with node() as there, pooled(there, breaker=BreakerPolicy(failures=1, isolation=20.0)) as (pool, stub):
         # What the pool has opened is closed at 600, and the next one is too old between two cleanups.
@@ -162,7 +162,7 @@ async def test_call_reuses_the_probes_connection_when_the_old_one_has_expired():
         assert len(there.network.connects) == connects
 
 
-async def test_down_endpoint_is_probed_once_per_isolation_until_long_unused():
+async def test_circuit_breaker_probes_a_down_endpoint_periodically_until_it_is_long_unused():
     """Once in an isolation, and no more when nobody has called for a while: it may be gone for good."""
     assert probe_module.MAX_UNUSED == 600.0
     async with node() as there, pooled(there) as (pool, stub):
@@ -180,7 +180,7 @@ async def test_down_endpoint_is_probed_once_per_isolation_until_long_unused():
         assert await stub.unary(b"x") == b"x"
 
 
-async def test_breaker_keeps_isolating_a_hung_server_until_it_responds_again():
+async def test_circuit_breaker_stays_open_for_a_hung_server_until_it_responds_again():
     class Sick(Echo):
         well = False
 
@@ -200,7 +200,7 @@ async def test_breaker_keeps_isolating_a_hung_server_until_it_responds_again():
 
 
 @pytest.mark.parametrize("timeout", [0, -1.0])
-async def test_already_expired_call_is_not_counted_by_the_breaker(timeout):
+async def test_already_expired_call_is_not_counted_by_the_circuit_breaker(timeout):
     async with node() as there, pooled(there, breaker=BreakerPolicy(failures=1, probes=1)) as (pool, stub):
         for _ in range(20):
             with pytest.raises(RpcError) as raised:
@@ -302,7 +302,7 @@ async def test_call_triggers_on_demand_reconnect_of_all_failing_backends():
             assert await stub.unary(b"x") == b"x"
 
 
-async def test_pool_closes_while_probing_an_endpoint_with_an_open_breaker():
+async def test_pool_closes_while_probing_an_endpoint_with_an_open_circuit_breaker():
     async with node() as there:
         async with pooled(there, breaker=BreakerPolicy(failures=1)) as (pool, stub):
             await there.leave(silent=True)

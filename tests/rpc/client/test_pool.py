@@ -321,7 +321,7 @@ async def test_pooled_call_is_unavailable_after_the_connect_timeout():
             assert raised.value.status is Status.UNAVAILABLE
 
 
-async def test_pool_breaker_isolates_only_the_failing_endpoint_until_it_recovers():
+async def test_pool_circuit_breaker_isolates_only_the_failing_endpoint_until_it_recovers():
     clock = VirtualClock(1_000.0)
     policy = BreakerPolicy(failures=2, isolation=10, probes=1)
     config = TransportConfig(retry_attempts=0, retry_backoff_initial=0.001)
@@ -347,7 +347,7 @@ async def test_pool_breaker_isolates_only_the_failing_endpoint_until_it_recovers
         assert stats.total_requests == 4
 
 
-async def test_cancelled_probe_call_lets_the_next_call_close_the_breaker():
+async def test_cancelled_probe_call_lets_the_next_call_close_the_circuit_breaker():
     clock, service = VirtualClock(1_000.0), Gated()
     config = TransportConfig(retry_attempts=0, retry_backoff_initial=0.001)
     breaker = BreakerPolicy(failures=1, isolation=10, probes=1)
@@ -383,7 +383,7 @@ async def test_application_errors_do_not_open_the_circuit_breaker():
             assert raised.value.status is Status.INVALID_ARGUMENT
 
 
-async def test_pool_without_breaker_never_isolates_a_failing_endpoint():
+async def test_pool_without_circuit_breaker_never_isolates_a_failing_endpoint():
     config = TransportConfig(retry_attempts=0, retry_backoff_initial=0.001)
     async with pooled(config=config, breaker=None) as (pool, network):
         network.down.add(ONE)
@@ -627,7 +627,7 @@ def test_call_gets_the_first_free_connection_then_a_new_one_then_the_least_loade
     assert endpoint_of(connections, 1.0).take() == (expected if expected == "new" else connections[expected])
 
 
-def test_connection_without_capacity_is_skipped():
+def test_pool_opens_a_new_connection_if_the_existing_one_allows_no_streams():
     assert endpoint_of([one(0, capacity=0)], 1.0).take() == "new"
 
 
@@ -647,7 +647,7 @@ def test_expired_connection_takes_no_calls_and_is_closed_once_idle():
 
 
 @pytest.mark.parametrize(("max_idle", "closed"), [(10.0, [1, 0, 0]), (0.0, [1, 0, 1])])
-def test_cleanup_closes_only_idle_connections(max_idle, closed):
+def test_pool_cleanup_closes_only_idle_connections(max_idle, closed):
     connections = [one(0, last_used=5.0), one(1, last_used=0.0), one(0, last_used=6.0)]
     assert endpoint_of(connections, 15.0).clean_up(max_idle) == sum(closed)
     assert [member.close.call_count for member in connections] == closed

@@ -63,12 +63,12 @@ def test_invalid_grpc_status_becomes_unknown_and_keeps_value_and_message(number)
     assert outcome.message == f"unknown grpc-status {number}: why"
 
 
-def test_broken_details_do_not_hide_the_status():
+def test_invalid_base64_status_details_do_not_hide_the_grpc_status():
     """Details that are not base64 are left out."""
     assert outcome_of(block(("grpc-status", "3"), ("grpc-status-details-bin", "!"))) == Outcome(Status.INVALID_ARGUMENT)
 
 
-def test_grpc_status_wins_over_http():
+def test_grpc_status_header_overrides_the_http_status():
     """A 503 with grpc-status 7 is PERMISSION_DENIED."""
     assert outcome_of(block((":status", "503"), ("grpc-status", "7"))).status is Status.PERMISSION_DENIED
 
@@ -98,6 +98,6 @@ def test_grpc_status_in_trailers_overrides_the_one_in_headers():
     assert outcome_of(block(("grpc-status", "0")), headers).status is Status.OK
 
 
-def test_parsed_outcome_is_cached_per_trailer_block():
+def test_parsed_grpc_status_is_cached_per_trailer_block():
     trailers = block(("grpc-status", "5"))
     assert outcome_of(trailers) is outcome_of(trailers)

@@ -414,7 +414,7 @@ async def test_retry_reads_the_request_iterable_only_once():
         await finished(channel)
 
 
-async def test_leaving_the_block_waits_for_the_retry():
+async def test_exiting_a_calls_context_manager_waits_for_its_pending_retry():
     """A unary call that is only sent gets its status from the last attempt when its block is left."""
     script = Script(failure())
     async with served(script) as (_, stub, delays):
@@ -429,7 +429,7 @@ async def test_leaving_the_block_waits_for_the_retry():
         assert len(script.seen) == 2
 
 
-async def test_a_server_stream_is_retried():
+async def test_server_stream_that_fails_before_its_first_response_is_retried():
     """A stream of replies that fails before the first is tried again."""
     script = Script(failure())
     async with served(script) as (channel, stub, delays):
@@ -680,7 +680,7 @@ async def test_successful_call_refunds_retry_tokens_only_once():
         assert throttle.tokens == 1.5
 
 
-async def test_retry_is_deferred_to_the_next_operation_if_no_task_is_waiting():
+async def test_rpc_retry_is_not_sent_until_the_caller_next_uses_the_call():
     """It is not sent when its delay is over, but with the next operation: its caller may have gone."""
     script = Script(failure())
     async with served(script) as (channel, stub, delays):

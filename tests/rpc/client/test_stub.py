@@ -98,7 +98,7 @@ async def test_early_error_status_stops_an_endless_request_generator():
         await assert_no_leaks(server, channel)
 
 
-async def test_start_sender_sends_in_background_and_raises_its_error_in_receiver():
+async def test_background_request_sender_streams_messages_and_raises_its_error_in_the_receiver():
     error = KeyError("mine")
 
     def failing():
@@ -263,7 +263,7 @@ async def test_messages_from_concurrent_senders_arrive_intact():
         await assert_no_leaks(server, channel)
 
 
-async def test_foreign_cancellation_in_request_iterable_fails_only_its_call(anyio_backend):
+async def test_stray_cancelled_error_in_request_iterable_fails_only_its_call(anyio_backend):
     """On asyncio that is the error of the call, and the channel goes on."""
     if anyio_backend == "trio":
         return  # nobody can make a Cancelled there
@@ -288,7 +288,7 @@ def test_old_stats_and_call_info_names_are_aliases_of_the_new_classes():
     assert sync.CallInfo is sync.CallInfo
 
 
-async def test_having_is_not_affected_by_an_rpc_named_with_options():
+async def test_stub_options_can_be_set_even_if_an_rpc_is_named_with_options():
     """A generated stub may have shadowed ``with_options`` before the method existed."""
 
     class Shadowing(EchoStub):

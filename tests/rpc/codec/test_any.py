@@ -53,7 +53,7 @@ def test_unknown_type_url_is_a_codec_error(any_class, name):
         any_class.from_dict({"@type": f"host/{name}"})
 
 
-def test_packing_what_is_no_message_names_its_class(any_class):
+def test_packing_a_non_message_into_protobuf_any_raises_and_names_its_class(any_class):
     with pytest.raises(EncodeError, match="dict"):
         any_class.pack({})
 

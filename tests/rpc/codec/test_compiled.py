@@ -31,7 +31,7 @@ def encode(message):
     return CODEC.encode(message, type(message))
 
 
-def test_a_nested_message_in_pieces_is_merged():
+def test_repeated_occurrences_of_a_protobuf_submessage_are_merged():
     """Single values: the last one; lists are joined; nested messages are merged in turn."""
     first = Everything(scalars=Scalars(an_int32=1, a_string="a"), inside=Everything(lists=Lists(an_int32=[1])))
     second = Everything(scalars=Scalars(an_int32=2, a_bool=True), inside=Everything(lists=Lists(an_int32=[2])))

@@ -81,7 +81,7 @@ def test_copied_rpc_error_keeps_its_rich_details_without_the_channel(duplicate):
 
 
 @duplicates
-def test_mappings_of_values_are_copied_and_stay_read_only(duplicate):
+def test_copied_node_capabilities_keep_their_tags_read_only(duplicate):
     capabilities = NodeCapabilities(tags={"zone": "a"})
     twin = duplicate(capabilities)
     assert twin == capabilities
@@ -89,7 +89,7 @@ def test_mappings_of_values_are_copied_and_stay_read_only(duplicate):
         twin.tags["zone"] = "b"
 
 
-def test_cached_hash_is_not_pickled():
+def test_cached_hash_of_a_node_id_is_not_pickled():
     """The hash of a string differs between processes."""
     node = NodeId("a", "b")
     before = pickle.dumps(node)

@@ -97,7 +97,7 @@ def test_map_entry_with_unknown_closed_enum_value_is_kept_as_unknown_field():
     assert bytes(order) == data
 
 
-def test_unverified_string_keeps_invalid_utf8_but_has_no_json_form():
+def test_string_field_without_utf8_validation_keeps_invalid_bytes_but_fails_json_encoding():
     order = Order.parse(b"\x22\x02a\xff")
     assert bytes(order) == b"\x22\x02a\xff"
     with pytest.raises(EncodeError, match=r"Order\.text: .*surrogate"):
@@ -111,7 +111,7 @@ def test_get_or_default_returns_declared_defaults_for_unset_fields():
     assert pb.get_or_default(Order(), "size") is Size.LARGE
 
 
-def test_json_uses_the_declared_names():
+def test_protobuf_json_uses_declared_json_names_and_enum_value_names():
     order = Order(user_id=1, text="x", size=Size.BIG)
     assert order.to_dict() == {"userID": "1", "@text": "x", "size": "SIZE_LARGE"}
     assert order.to_dict(casing=betterproto2.Casing.SNAKE) == {"user_id": "1", "text": "x", "size": "SIZE_LARGE"}
@@ -126,7 +126,7 @@ def test_json_forms_of_betterproto2_are_still_accepted():
     )
 
 
-def test_errors_are_also_those_that_betterproto2_raises():
+def test_message_parse_errors_match_the_exception_classes_of_betterproto2():
     with pytest.raises(KeyError, match=r"^Order: unknown field 'other'$"):
         Order.from_dict({"other": 1})
     with pytest.raises(json.JSONDecodeError, match="line 1 column 2"):
@@ -135,7 +135,7 @@ def test_errors_are_also_those_that_betterproto2_raises():
         Order.parse(b"\x08")
 
 
-def test_extension_has_a_json_form():
+def test_protobuf_extension_round_trips_through_json():
     order = Order.parse(b"\xa2\x06\x02hi\xf8\x06\x01")
     assert order.to_dict() == {"[shop.note]": "hi"}
     assert bytes(Order.from_json(order.to_json())) == b"\xa2\x06\x02hi"
@@ -157,14 +157,14 @@ class Cached(Item):
 
 
 @pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy, lambda one: pickle.loads(pickle.dumps(one))])
-def test_copies_keep_incomplete_messages_and_attributes_of_subclasses(duplicate):
+def test_copying_a_message_allows_missing_required_fields_and_keeps_subclass_attributes(duplicate):
     assert duplicate(Item(count=1)) == Item(count=1)
     twin = duplicate(Cached(sku=1, hits=5))
     assert (type(twin), twin.sku, twin.hits) == (Cached, 1, 5)
     assert duplicate(Size(9)) == 9
 
 
-def test_deep_copy_shares_nothing():
+def test_deep_copy_of_a_message_shares_no_nested_messages():
     order = Order(items=[Item(1)])
     copy.deepcopy(order).items[0].sku = 2
     assert order == Order(items=[Item(1)])

@@ -37,7 +37,7 @@ def test_random_assignments_leave_the_same_member_as_in_google_protobuf():
                 setattr(theirs, name, VALUES[name])
 
 
-def test_replace_keeps_the_member_that_it_was_given():
+def test_dataclass_replace_switches_a_oneof_to_the_given_member():
     assert replace(Everything(text="a"), number=1) == Everything(number=1)
     assert replace(Everything(number=1), text="a") == Everything(text="a")
 

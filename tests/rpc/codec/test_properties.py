@@ -56,7 +56,7 @@ def test_any_message_round_trips_and_agrees_with_betterproto2_and_google(name, d
 @pytest.mark.parametrize("name", ["Scalars", "Presence", "Lists"])
 @few
 @given(st.data())
-def test_json_round_trip_through_google(name, data):
+def test_message_json_round_trips_through_google_protobuf(name, data):
     """Each side reads the JSON of the other as the same message."""
     cls, theirs = getattr(ours, name), getattr(google, name)
     message = data.draw(messages(cls))

@@ -37,7 +37,7 @@ def value(field, seconds, nanos):
 
 
 @pytest.mark.parametrize(("field", "seconds", "nanos"), VALID + INVALID)
-def test_time_is_forwarded_and_copied_unchanged(field, seconds, nanos):
+def test_protobuf_timestamps_and_durations_reencode_unchanged_after_copy_and_pickle(field, seconds, nanos):
     time = value(field, seconds, nanos)
     assert isinstance(time, (datetime, timedelta)) == ((field, seconds, nanos) in VALID)
     for twin in (time, copy.copy(time), copy.deepcopy(time), pickle.loads(pickle.dumps(time))):
@@ -48,12 +48,12 @@ def test_time_is_forwarded_and_copied_unchanged(field, seconds, nanos):
 @pytest.mark.parametrize(
     "use", [lambda at: at.year, lambda at: datetime.now(UTC) - at, lambda at: datetime.now(UTC) < at, "{:%Y}".format]
 )
-def test_time_out_of_range_raises_where_it_is_used(use):
+def test_out_of_range_protobuf_timestamp_raises_decode_error_on_use(use):
     with pytest.raises(DecodeError, match=r"Timestamp.*1700000000000"):
         use(value("instant", 1700000000000, 0))
 
 
-def test_moving_a_datetime_keeps_its_nanoseconds():
+def test_arithmetic_on_a_decoded_timestamp_keeps_its_nanoseconds():
     at = value("instant", 100, 1_999)
     for moved, seconds, nanos in [
         (at + timedelta(seconds=1), 101, 1_999),

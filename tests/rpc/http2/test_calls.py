@@ -42,7 +42,7 @@ KINDS = {
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_each_kind_of_call_arrives_as_it_was_sent(pair, kind):
+def test_http2_delivers_headers_messages_and_trailers_in_order_for_each_rpc_type(pair, kind):
     """Headers, every message and the end arrive in order on both sides, however the bytes were cut."""
     requests, replies = KINDS[kind]
     stream_id, client, server = call(pair, requests, replies)
@@ -170,7 +170,7 @@ def test_a_message_larger_than_both_windows_arrives(chunk):
         assert end.wire.window.lent <= end.wire.state.flow_control.dry + end.wire.state.flow_control.loan
 
 
-def test_a_message_over_the_limit_is_refused_at_its_prefix():
+def test_oversized_message_fails_only_its_stream_as_soon_as_its_length_prefix_arrives():
     """The declared length decides, before any of the message is kept; the connection and its windows live on."""
     pair = Pair(server=WireSettings(max_message=1_000))
     stream_id = pair.open(b"fine", b"x" * 1_001, end=True)
@@ -188,7 +188,7 @@ def test_a_message_over_the_limit_is_refused_at_its_prefix():
     assert_balanced(pair)
 
 
-def test_a_bad_message_that_ends_its_stream_closes_it():
+def test_oversized_message_in_an_end_stream_frame_still_closes_the_stream():
     """The frame that carries the bad message may be the last: the stream no longer counts as open."""
     client = H2Connection(client=True, settings=WireSettings(max_message=10))
     stream_id = client.open_stream(RESPONSE)

@@ -154,7 +154,7 @@ def test_trailing_bytes_are_detected_at_a_decompression_step_boundary():
     assert "followed by" in fault(message + b"x", "deflate", MIB).reason
 
 
-def test_a_second_gzip_member_is_refused():
+def test_message_with_two_concatenated_gzip_members_is_rejected_as_internal():
     """RFC 1952 allows members in a row; a gRPC message is one."""
     error = fault(gzip.compress(b"one") + gzip.compress(b"two"), "gzip")
     assert error.status is Status.INTERNAL

@@ -55,7 +55,7 @@ def test_connection_is_aborted_once_when_the_age_grace_expires():
     assert life.act(1e9, None) is None
 
 
-def test_max_idle_before_max_age_retires_without_a_grace_deadline():
+def test_connection_that_hits_max_idle_before_max_age_drains_without_a_grace_deadline():
     life = ConnectionAge(ConnectionAgeSettings(max_idle=10, max_age=100, age_grace=1), born=0.0, chance=0.0)
     assert life.act(10.0, 0.0) == Retirement(b"max_idle")
     assert life.due(0.0) == NEVER

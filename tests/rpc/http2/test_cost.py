@@ -182,7 +182,7 @@ def test_http2_processing_time_is_linear_in_input_size(work, small):
 
 
 @pytest.mark.parametrize("waiting", [False, True])
-def test_unread_streams_cost_the_others_nothing(waiting):
+def test_thousands_of_unread_http2_streams_do_not_slow_other_streams(waiting):
     """Thousands of open streams, the connection's window almost used up, and frames of one byte: no walk over all
     streams for each."""
 
@@ -204,7 +204,7 @@ def test_unread_streams_cost_the_others_nothing(waiting):
     assert many < few * 5 + 0.005
 
 
-def test_one_call_costs_the_same_after_ten_thousand_others():
+def test_http2_cpu_cost_per_call_does_not_grow_after_ten_thousand_calls():
     """Nothing piles up: the last thousand calls of a connection are as cheap as the first."""
     pair = Pair()
 

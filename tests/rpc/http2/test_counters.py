@@ -22,7 +22,7 @@ def test_successful_call_counts_one_stream_and_messages_per_direction():
     assert [end.wire.counters.messages_sent for end in pair.ends()] == [2, 1]
 
 
-def test_error_status_counts_as_refused_and_not_as_failed_stream():
+def test_connection_stats_count_an_error_status_as_a_rejected_call_not_a_failed_stream():
     pair = Pair()
     for number in range(2):
         stream_id = pair.open(b"a", end=True)
@@ -46,7 +46,7 @@ def test_reset_stream_counts_as_failed_once_on_both_sides():
         assert _streams(pair) == [(1, 1, 0), (1, 1, 0)]
 
 
-def test_early_response_does_not_count_as_a_failed_stream():
+def test_response_before_the_request_ends_is_not_counted_as_a_failed_stream():
     pair = Pair()
     stream_id = pair.open(b"a")
     pair.pump()

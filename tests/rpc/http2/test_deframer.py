@@ -82,7 +82,7 @@ def test_deframer_reports_missing_bytes_once_the_prefix_is_complete():
 
 @pytest.mark.parametrize("size", [1_001, 2**31, 2**32 - 1])
 @pytest.mark.parametrize("chunked", [False, True])
-def test_a_message_over_the_limit_is_refused_at_its_prefix(size, chunked):
+def test_deframer_rejects_an_oversized_message_at_its_length_prefix(size, chunked):
     """Up to 4 GiB may be declared: nothing of it is kept (grpclib accepts it)."""
     deframer = Deframer(1_000)
     prefix = pack_prefix(0, size)

@@ -135,7 +135,7 @@ def test_resets_after_response_data_do_not_count_as_rapid_resets(name, code):
     assert borne(connection, frames, at_most=1_500) == 1_500
 
 
-def test_resets_after_response_data_do_not_refill_the_reset_budget():
+def test_resets_after_response_data_do_not_refill_the_rapid_reset_budget():
     connection = started_server()
     connection.receive_data(raw.window_update(0, 2**30))
 
@@ -275,7 +275,7 @@ def test_an_hpack_bomb_ends_the_connection():
     assert raw.goaways(connection.data_to_send())[0][1] == raw.ENHANCE_YOUR_CALM
 
 
-def test_control_size_counts_unsent_ping_acks():
+def test_unsent_ping_acks_count_toward_queued_http2_control_frame_bytes():
     """``control_size`` is what the driver looks at before it reads on (CVE-2019-9512): bytes, until they are taken."""
     connection = started_server()
     connection.receive_data(raw.ping() * 100)
@@ -294,7 +294,7 @@ def test_ping_burst_below_the_flood_limit_does_not_disturb_a_call():
     assert kinds == [raw.PING] * 900 + [raw.HEADERS] * 2
 
 
-def test_a_bucket_is_full_at_first_and_refills_with_time():
+def test_token_bucket_is_full_at_first_and_refills_with_time():
     """``size`` at once, ``rate`` a second, never more than ``size``."""
     bucket = TokenBucket(3, 2.0)
     assert [bucket.take(10.0) for _ in range(4)] == [True, True, True, False]

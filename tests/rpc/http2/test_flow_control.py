@@ -140,7 +140,7 @@ def test_released_stream_returns_unread_bytes_to_the_connection_window(end, pump
 
 
 @pytest.mark.slow
-def test_twenty_thousand_calls_that_nobody_reads_do_not_stall():
+def test_twenty_thousand_unread_requests_do_not_exhaust_the_connection_window():
     """Requests whose handlers never look at them cost no window (grpclib stalls after some 13,000)."""
     pair = Pair(client=SMALL, server=SMALL)
     for _ in range(20_000):
@@ -191,7 +191,7 @@ def test_a_stream_may_end_while_its_window_is_negative():
     assert raw.of_kind(client.data_to_send(), raw.DATA) == [(raw.DATA, raw.END_STREAM, stream_id, b"")]
 
 
-def test_a_window_smaller_than_the_default_counts_from_its_acknowledgement():
+def test_reduced_initial_window_size_applies_only_after_the_settings_ack():
     """Until our SETTINGS are acknowledged the peer may use 65,535 bytes; then it is overdrawn, and may still end
     its stream with an empty frame (RFC 9113 §6.9.2, §6.9.1)."""
     server = H2Connection(client=False, settings=WireSettings(stream_window=1_000))
@@ -206,7 +206,7 @@ def test_a_window_smaller_than_the_default_counts_from_its_acknowledgement():
     assert server.window.available + server.window.owed == server.window.size
 
 
-def test_an_overdrawn_window_recovers_as_the_application_reads():
+def test_negative_receive_window_recovers_as_the_application_reads():
     """After the acknowledgement the overdraft is paid by reading, and the announced sum is exact."""
     server = H2Connection(client=False, settings=WireSettings(stream_window=1_000))
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1) + raw.data(1, raw.message(b"x" * 10_000)))
@@ -243,7 +243,7 @@ def test_more_data_than_the_connection_window_ends_the_connection():
 
 
 @pytest.mark.parametrize("stream", ["open", "reset", "released", "unknown"])
-def test_padding_returns_its_credit_at_once(stream):
+def test_data_frame_padding_returns_its_flow_control_credit_immediately(stream):
     """Padding is flow-controlled (RFC 9113 §6.9.1) and nobody reads it: an all-padding frame costs no window."""
     server = H2Connection(client=False, settings=WireSettings(stream_window=65_535, connection_window=65_535))
     server.receive_data(raw.PREFACE + raw.settings() + raw.settings(ack=True) + raw.headers(1) + raw.headers(3))
@@ -320,7 +320,7 @@ def test_receive_window_conserves_bytes_under_any_operations(size, steps):
     assert window.available + window.owed == window.size + window.lent
 
 
-def test_a_charge_beyond_the_window_is_refused():
+def test_receive_window_rejects_data_beyond_its_size_but_allows_empty_frames():
     """The peer may use exactly what was announced, and an empty frame always (§6.9.1)."""
     window = ReceiveWindow(100)
     assert window.charge(100)
@@ -335,7 +335,7 @@ def test_receive_window_batches_small_credits_until_half_its_size():
     assert [window.credit(10) for _ in range(8)] == [0, 0, 0, 0, 50, 0, 0, 0]
 
 
-def test_window_loan_uses_owed_credit_first_and_is_repaid_first():
+def test_temporary_receive_window_growth_uses_pending_credit_first_and_is_reclaimed_first():
     window = ReceiveWindow(100)
     window.charge(100)
     assert window.credit(40) == 0
@@ -356,7 +356,7 @@ def test_shrinking_the_receive_window_can_make_it_negative():
     assert window.available == 1_000
 
 
-def test_credit_is_announced_at_exactly_half_the_window_rounded_up():
+def test_window_update_is_sent_at_exactly_half_the_window_rounded_up():
     window = ReceiveWindow(100)
     window.charge(60)
     assert [window.credit(49), window.credit(1)] == [0, 50]
@@ -401,7 +401,7 @@ def test_waiting_reader_gets_credit_when_unread_streams_fill_the_window():
     assert pair.server.messages(read) == [b"here I am"]
 
 
-def test_lent_credit_buffers_at_most_one_stream_window_per_stream():
+def test_enlarged_connection_window_buffers_at_most_one_stream_window_per_stream():
     pair = Pair(server=SMALL)
     waiting = pair.open()
     unread = [pair.open(b"u" * 500_000) for _ in range(20)]
@@ -415,7 +415,7 @@ def test_lent_credit_buffers_at_most_one_stream_window_per_stream():
     assert pair.server.messages(waiting) == [b"here at last"]
 
 
-def test_no_credit_is_lent_while_the_reader_has_an_unread_message():
+def test_stream_window_is_not_enlarged_while_the_reader_has_an_unread_message():
     pair = Pair(server=WireSettings(stream_window=65_535, max_message=2**20))
     stream_id = pair.open()
     pair.pump()
@@ -445,7 +445,7 @@ def test_two_large_messages_that_are_waited_for_both_arrive():
     assert_even(pair)
 
 
-def test_credit_lent_to_a_reset_stream_is_repaid_by_later_traffic():
+def test_extra_flow_control_window_granted_to_a_reset_stream_is_reclaimed_later():
     pair = Pair(server=WireSettings(stream_window=65_535, connection_window=65_535, max_message=2**20))
     stream_id = pair.open(b"x" * 500_000)
     pair.step()
@@ -605,7 +605,7 @@ def test_padding_only_frames_do_not_exhaust_the_stream_window():
     assert events[0].messages == [bytes(400)]
 
 
-def test_nothing_is_lent_for_padding_where_the_window_is_large_enough():
+def test_stream_window_is_not_enlarged_if_a_padded_frame_already_fits():
     """Waiting costs no WINDOW_UPDATE while a whole padded frame fits."""
     wire = started_server(WireSettings(stream_window=1_024))
     wire.receive_data(raw.headers(1))
@@ -618,7 +618,7 @@ def test_nothing_is_lent_for_padding_where_the_window_is_large_enough():
     assert wire.streams[1].receive_window.lent == 0
 
 
-def test_endless_padding_does_not_increase_lent_credit():
+def test_endless_data_padding_does_not_keep_enlarging_the_stream_window():
     wire = started_server(WireSettings(stream_window=100))
     wire.receive_data(raw.headers(1) + raw.data(1, raw.message(bytes(90))[:50]))
     wire.expect_message(1)

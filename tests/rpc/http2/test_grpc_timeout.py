@@ -63,7 +63,7 @@ def test_timeout_encoding_picks_a_fitting_unit_and_saturates(seconds, value):
         (b"99999999H", 99_999_999 * 3_600),
     ],
 )
-def test_timeouts_are_read_in_every_unit(value, seconds):
+def test_grpc_timeout_header_is_parsed_in_every_unit(value, seconds):
     """Hours to nanoseconds, one to eight digits."""
     assert decode_timeout(value) == pytest.approx(seconds)
 
@@ -88,7 +88,7 @@ def test_timeouts_are_read_in_every_unit(value, seconds):
         "٣S".encode(),
     ],
 )
-def test_a_malformed_timeout_is_an_error(value):
+def test_malformed_grpc_timeout_header_raises_value_error(value):
     """Anything else raises ValueError, which a server answers with INTERNAL."""
     with pytest.raises(ValueError, match="grpc-timeout"):
         decode_timeout(value)

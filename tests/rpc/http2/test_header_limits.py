@@ -148,7 +148,7 @@ def test_client_counts_repeated_trailers_on_one_stream_as_a_flood(ended):
     assert connection.failure is not None
 
 
-def test_header_block_bound_is_twice_the_list_limit_and_at_least_128_kib():
+def test_http2_header_block_limit_is_twice_the_list_limit_and_at_least_128_kib():
     assert [WireSettings(max_header_list=size).max_header_block for size in (1_024, 65_536, 65_537, 2**20)] == [
         131_072,
         131_072,

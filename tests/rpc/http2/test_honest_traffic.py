@@ -37,7 +37,7 @@ def test_each_answered_call_allows_one_more_rapid_reset():
 
 
 @pytest.mark.slow
-def test_cancelling_after_the_first_reply_50_times_a_second_is_no_flood():
+def test_cancelling_after_the_first_reply_50_times_a_second_trips_no_flood_limit():
     pair = Pair()
     long = pair.open(b"begin", end=True)
     pair.pump()
@@ -78,7 +78,7 @@ def test_twenty_resets_per_second_are_tolerated_indefinitely():
     assert connection.failure is None
 
 
-def test_a_server_that_resets_everything_is_no_flood():
+def test_server_resetting_every_stream_trips_no_client_flood_limit():
     """Each call of a client may be reset once: that many are expected."""
     connection = started_client()
     for _ in range(5_000):
@@ -90,7 +90,7 @@ def test_a_server_that_resets_everything_is_no_flood():
 
 
 @pytest.mark.slow
-def test_late_answers_to_cancelled_calls_are_no_flood():
+def test_late_responses_to_cancelled_calls_trip_no_flood_limit():
     """A client that gives up on many calls at once still gets their headers, trailers and resets."""
     connection = started_client()
     for _ in range(100):
@@ -116,7 +116,7 @@ def test_late_answers_to_cancelled_calls_are_no_flood():
 
 
 @pytest.mark.slow
-def test_bdp_pings_interleaved_with_data_are_no_flood():
+def test_bdp_pings_interleaved_with_data_trip_no_flood_limit():
     """gRPC peers send a PING with each burst of data to measure the line."""
     connection = started_server()
     connection.receive_data(raw.headers(1))
@@ -129,7 +129,7 @@ def test_bdp_pings_interleaved_with_data_are_no_flood():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("batch", [1, 100, 10_000])
-def test_window_updates_for_what_we_sent_are_no_flood(batch):
+def test_window_updates_for_sent_data_trip_no_flood_limit(batch):
     """A peer may return every message's credit on its own, for the stream and for the connection, however late."""
     connection = started_server()
     connection.receive_data(raw.settings((4, 2**24)) + raw.window_update(0, 2**24) + raw.headers(1) + raw.headers(3))
@@ -145,7 +145,7 @@ def test_window_updates_for_what_we_sent_are_no_flood(batch):
 
 
 @pytest.mark.slow
-def test_a_hundred_half_closes_at_once_are_no_flood():
+def test_hundred_consecutive_empty_end_stream_frames_trip_no_flood_limit():
     """Every stream of a client may end with an empty frame, all of them in a row (PROTOCOL-HTTP2, "EOS")."""
     pair = Pair()
     for _ in range(50):
@@ -164,7 +164,7 @@ def test_a_hundred_half_closes_at_once_are_no_flood():
 
 
 @pytest.mark.slow
-def test_half_closes_that_cross_early_answers_are_no_flood():
+def test_half_closes_that_race_early_responses_trip_no_flood_limit():
     """Calls whose handlers do not read: their ends arrive when the streams are gone."""
     pair = Pair()
     for _ in range(100):
@@ -184,7 +184,7 @@ def test_half_closes_that_cross_early_answers_are_no_flood():
 
 
 @pytest.mark.slow
-def test_early_answers_that_are_answered_by_resets_are_no_flood():
+def test_client_resets_after_early_responses_trip_no_flood_limit():
     """A client that drops its request because the answer is complete may say so with RST_STREAM(NO_ERROR), each time,
     and a server that ended early says it too."""
     for crossing in (False, True):
@@ -207,7 +207,7 @@ def test_early_answers_that_are_answered_by_resets_are_no_flood():
 
 
 @pytest.mark.slow
-def test_a_busy_honest_pair_never_trips_a_limit():
+def test_heavy_legitimate_http2_traffic_trips_no_flood_limit():
     """Random busy traffic with the clock standing still: no bucket is refilled, none runs dry."""
     random = Random(9)
     pair = Pair(server=WireSettings(stream_window=65_535, connection_window=65_535))
@@ -260,12 +260,12 @@ def cancel_in_batches(*, wait, timeout=None, lagging=False, handlers_end=True):
     ],
     ids=["cancelled later", "handlers that cannot be cancelled", "short deadline", "read together with the request"],
 )
-def test_resets_of_calls_that_the_client_has_waited_for_are_no_flood(traffic):
+def test_resets_of_calls_that_the_client_has_waited_for_trip_no_flood_limit(traffic):
     assert cancel_in_batches(**traffic) is None
 
 
 @pytest.mark.parametrize("timeout", [None, "1n", "200m", "1H"])
 @pytest.mark.parametrize("handlers_end", [True, False])
-def test_a_timeout_does_not_excuse_rapid_resets(timeout, handlers_end):
+def test_rapid_reset_limit_applies_even_to_calls_with_a_grpc_timeout(timeout, handlers_end):
     failure = cancel_in_batches(wait=0.001, timeout=timeout, handlers_end=handlers_end)
     assert "streams were reset (FloodLimits.resets)" in str(failure)

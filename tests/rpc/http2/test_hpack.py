@@ -173,7 +173,7 @@ def test_decoded_header_block_is_cached_until_the_table_changes():
         ours.decode(newest)
 
 
-def test_evicting_insertion_of_a_duplicate_invalidates_the_block_cache():
+def test_hpack_duplicate_insertion_that_evicts_an_entry_invalidates_the_decode_cache():
     """A table full of two entries: the newest again pushes out the other, and neither length nor front change."""
     ours = HeaderDecoder(2**16)
     ours.decode(b"\x3f\x25" + b"\x40\x01x\x012" + b"\x40\x01x\x011")  # size 68, then x: 2, then x: 1
@@ -235,7 +235,7 @@ def test_header_blocks_differing_only_in_traceparent_share_the_parsed_request():
     assert ours.decode(encoder.encode(mine, [(b"x-last", b"2"), field])).parsed is None
 
 
-def test_block_with_a_malformed_timeout_shares_no_parsed_request():
+def test_header_block_with_a_malformed_grpc_timeout_does_not_poison_the_parse_cache():
     """A call that is refused for it must not have the next one refused."""
     ours = HeaderDecoder(2**16)
     for value, parsed in ((b"5x", None), (b"5S", None), (b"5y", None), (b"6S", None)):
@@ -276,7 +276,7 @@ def test_incremental_header_decoding_rereads_only_changed_fields(monkeypatch):
 
 
 @pytest.mark.parametrize("value", [b"a\0b", b"a\nb", b"gzip"])
-def test_incremental_header_decoding_detects_faults_and_encoding_changes(value):
+def test_incremental_hpack_decoding_detects_malformed_fields_and_a_changed_grpc_encoding(value):
     ours = HeaderDecoder(2**16)
     name = b"grpc-encoding" if value == b"gzip" else b"x-id"
 
@@ -400,7 +400,7 @@ def test_undecodable_header_block_is_a_connection_error(block, code):
     assert " 0x" not in str(caught.value), "no addresses for the peer to read"
 
 
-def test_a_bomb_of_indexed_fields_is_stopped_while_it_is_decoded():
+def test_hpack_bomb_of_indexed_fields_is_stopped_while_it_is_decoded():
     """A value of 4,000 bytes in the table, named by one byte each time: the list limit counts it every time
     (CVE-2016-6581)."""
     ours = HeaderDecoder(32_768)
@@ -550,7 +550,7 @@ def test_delayed_trailers_keep_the_hpack_table_in_sync():
     assert pair.client.of(TrailersReceived, waiting)[0].block.fields == list(templates[0].fields)
 
 
-def test_a_repeated_timeout_is_cached_though_another_came_first():
+def test_hpack_decoder_caches_a_repeated_header_block_after_grpc_timeout_changes():
     encoder, decoder, head = HeaderEncoder(), HeaderDecoder(65_536), template(1)
     timeouts = [b"29990m"] * 2 + [b"30000m"] * 3
     blocks = [decoder.decode(encoder.encode(head, early=[(b"grpc-timeout", value)])) for value in timeouts]

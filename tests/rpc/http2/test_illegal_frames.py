@@ -392,7 +392,7 @@ def test_headers_on_a_skipped_stream_id_are_a_connection_error(numbers):
         connection.release(number)
 
 
-def test_only_the_last_64_stream_id_gaps_are_tracked():
+def test_http2_server_remembers_only_the_last_64_ranges_of_skipped_stream_ids():
     connection = H2Connection(client=False)
     connection.receive_data(raw.PREFACE + raw.settings())
     for number in range(1, 4_001, 4):

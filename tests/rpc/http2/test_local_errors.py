@@ -159,7 +159,7 @@ def test_open_stream_raises_after_goaway_failure_limit_or_id_exhaustion(why):
         Watched(wire).open_stream(REQUEST)
 
 
-def test_everything_is_refused_after_the_connection_failed():
+def test_failed_http2_connection_sends_nothing_on_its_streams():
     """No method of a failed connection sends on its streams; all raise or do nothing."""
     pair = Pair()
     stream_id = fresh_request(pair)

@@ -191,7 +191,7 @@ def test_binary_metadata_is_split_at_commas_and_base64_decoded(value, decoded):
         b"AAE====",
     ],
 )
-def test_broken_base64_is_an_error(value):
+def test_invalid_base64_in_binary_metadata_raises_value_error(value):
     """A lenient decoder would hide damage: anything that is not base64 raises (grpclib accepts it)."""
     with pytest.raises(ValueError, match="base64"):
         decode_metadata([(b"x-bin", value)])
@@ -286,7 +286,7 @@ def test_lone_surrogates_in_a_status_message_become_question_marks(text):
         (b"raw \xff", "raw \ufffd"),
     ],
 )
-def test_a_broken_status_message_stays_readable(value, text):
+def test_grpc_message_with_invalid_percent_encoding_stays_readable(value, text):
     """Decoding never fails and never drops the text (PROTOCOL-HTTP2: "must not error")."""
     assert decode_message(value) == text
 
@@ -294,6 +294,6 @@ def test_a_broken_status_message_stays_readable(value, text):
 @pytest.mark.slow
 @given(st.binary(max_size=60))
 @fuzz(200)
-def test_any_status_message_can_be_read(value):
+def test_decoding_arbitrary_grpc_message_header_bytes_never_raises(value):
     """Arbitrary bytes give some text."""
     assert isinstance(decode_message(value), str)

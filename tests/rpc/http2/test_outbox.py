@@ -38,7 +38,7 @@ def test_streams_take_turns_frame_by_frame():
     assert {size for _, size in frames} == {16_384}
 
 
-def test_a_small_message_passes_a_large_one_after_one_frame():
+def test_large_message_delays_another_stream_by_at_most_one_frame():
     """A message of megabytes on one stream delays another stream by a frame at most."""
     client = wide()
     large, small = client.open_stream(REQUEST), client.open_stream(REQUEST)
@@ -93,7 +93,7 @@ def test_frames_are_no_larger_than_the_peer_allows_or_we_do():
         assert {payload for _, payload in data_frames(client, 2_000_000)} == {size}
 
 
-def test_the_connection_window_is_shared_in_turns():
+def test_blocked_streams_share_the_connection_window_round_robin():
     """When the connection's window opens a little, the streams that wait share it; an end needs none of it."""
     client = H2Connection(client=True)
     client.receive_data(raw.settings((4, 2**30)))
@@ -189,7 +189,7 @@ def test_sender_pauses_at_high_water_mark_and_resumes_at_half():
     assert client.take_drained() == []
 
 
-def test_drained_stream_is_reported_once_across_several_frames():
+def test_stream_leaving_backpressure_is_reported_once_across_several_frames():
     client = wide(send_high_water=200_000)
     stream_id = client.open_stream(REQUEST)
     client.send_message(stream_id, bytes(300_000))
@@ -239,7 +239,7 @@ def test_trailers_wait_for_the_messages_before_them():
     assert type(pair.client.events[-1]) is TrailersReceived
 
 
-def test_trailers_ride_in_the_same_write_as_the_message_before_them():
+def test_unary_response_headers_message_and_trailers_are_sent_in_one_write():
     """A unary answer is one write: headers, message, trailers."""
     pair = Pair()
     stream_id = pair.open(b"request", end=True)
@@ -262,7 +262,7 @@ def test_a_unary_request_is_one_write_and_ends_with_its_message():
     ]
 
 
-def test_a_half_close_with_nothing_left_is_an_empty_frame():
+def test_half_close_with_no_queued_data_sends_an_empty_end_stream_frame():
     """The end of a request whose messages have left is empty DATA with END_STREAM (PROTOCOL-HTTP2, "EOS")."""
     client = wide()
     stream_id = client.open_stream(REQUEST)

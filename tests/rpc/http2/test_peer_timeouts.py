@@ -137,7 +137,7 @@ def reply(connection, stream_id):
     connection.send_message(stream_id, b"x")
 
 
-def test_a_stream_without_progress_is_reset():
+def test_stream_blocked_by_flow_control_for_60_seconds_is_reset():
     """60 s after the first look that found it (CVE-2019-9517): ENHANCE_YOUR_CALM, and the handler is told."""
     connection, timeouts = blocked(2)
     assert timeouts.check(100.0) == []

@@ -60,7 +60,7 @@ VERBS = {
 
 @pytest.mark.parametrize(("client", "table"), TABLES)
 @pytest.mark.parametrize(("phase", "move"), KEYS)
-def test_operation_without_a_legal_transition_leaves_state_unchanged(client, table, phase, move):
+def test_illegal_http2_connection_state_transition_raises_and_changes_nothing(client, table, phase, move):
     state = state_in(phase, client=client)
     before = everything(state)
     if (phase, move) in table:
@@ -73,7 +73,7 @@ def test_operation_without_a_legal_transition_leaves_state_unchanged(client, tab
 
 
 @pytest.mark.parametrize("phase", ConnectionPhase)
-def test_can_open_matches_the_client_transition_table(phase):
+def test_only_clients_can_open_streams_and_only_in_connection_states_that_allow_it(phase):
     assert state_in(phase).can_open == ((phase, Move.STREAM_OPENED) in CLIENT)
     assert not state_in(phase, client=False).can_open
 

@@ -75,7 +75,7 @@ def test_trailers_crossing_a_reset_are_reported_only_if_awaited(awaited):
     assert_whole(pair.client)
 
 
-def test_resets_that_cross_end_the_stream_once():
+def test_simultaneous_rst_stream_from_both_sides_closes_the_stream_cleanly():
     """Both sides reset at the same time: no error, no second event, nothing left."""
     pair = Pair()
     stream_id = pair.open(b"request")
@@ -172,7 +172,7 @@ def test_a_client_that_releases_an_unfinished_call_cancels_it():
 
 
 @pytest.mark.parametrize("ended", [True, False])
-def test_a_server_that_releases_without_an_answer_cancels(ended):
+def test_server_that_drops_a_stream_without_responding_sends_rst_stream_cancel(ended):
     """A server that leaves a call unanswered does not pretend that all is well."""
     pair = Pair()
     stream_id = pair.open(b"1", end=ended)
@@ -249,7 +249,7 @@ def test_reset_streams_count_toward_the_limit_until_released():
     assert pair.server.of(HeadersReceived)[-1].stream_id == taken
 
 
-def test_too_many_streams_are_refused_one_by_one():
+def test_only_streams_above_max_concurrent_streams_get_refused_stream():
     """Above MAX_CONCURRENT_STREAMS a stream gets REFUSED_STREAM; the others go on (RFC 9113 §5.1.2)."""
     server = H2Connection(client=False, settings=WireSettings(max_concurrent_streams=2))
     body = raw.message(b"hello")

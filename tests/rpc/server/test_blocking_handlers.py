@@ -70,7 +70,7 @@ async def test_executor_that_was_shut_down_gives_unavailable():
             await stub.unary(b"")
 
 
-async def test_deadline_is_visible_and_inherited_in_the_thread():
+async def test_sync_handler_thread_sees_and_inherits_the_call_deadline():
     class Timed(Echo):
         def unary(self, request):
             return b"%d %d" % (round(current_call().deadline.time_remaining(), -2), round(_seconds_left(), -2))
@@ -170,7 +170,7 @@ async def test_one_thread_sends_while_another_waits_for_a_request():
         assert await call.recv_message() == b"second"
 
 
-async def test_plain_functions_that_return_async_results_keep_working():
+async def test_sync_handlers_that_return_awaitables_or_async_iterators_are_served():
     def wrapped(method):
         @functools.wraps(method)
         def wrapper(*arguments):
@@ -200,7 +200,7 @@ async def test_plain_functions_that_return_async_results_keep_working():
             assert [reply async for reply in stub.chat([b"a"])] == [b"a"]
 
 
-async def test_function_that_returns_an_iterator_runs_in_a_thread_if_marked():
+async def test_handler_that_returns_an_iterator_runs_in_a_thread_if_marked_blocking():
     def name():
         return threading.current_thread().name.rpartition("_")[0].encode()
 
@@ -219,7 +219,7 @@ async def test_function_that_returns_an_iterator_runs_in_a_thread_if_marked():
         blocking(Echo.unary)
 
 
-async def test_exception_in_a_thread_is_logged_and_hidden(caplog):
+async def test_sync_handler_exception_is_logged_and_its_text_is_hidden_from_the_client(caplog):
     class Broken(Echo):
         def unary(self, request):
             raise ValueError("secret")
@@ -256,7 +256,7 @@ def with_clock(request):
 
 
 @pytest.mark.parametrize("start", [in_executor, with_clock])
-async def test_a_plain_method_that_needs_the_event_loop_moves_there(start, anyio_backend_name):
+async def test_sync_handler_that_needs_the_event_loop_is_rerun_on_the_loop_thread(start, anyio_backend_name):
     if start is in_executor and anyio_backend_name != "asyncio":
         pytest.skip("not applicable: an idiom of asyncio")
     threads = []
@@ -272,7 +272,7 @@ async def test_a_plain_method_that_needs_the_event_loop_moves_there(start, anyio
 
 
 @pytest.mark.parametrize("marked", [True, False])
-async def test_a_known_blocking_method_is_never_called_twice(marked):
+async def test_handler_known_to_be_blocking_is_not_rerun_on_the_event_loop_after_failing(marked):
     requests = []
 
     def unary(self, request):

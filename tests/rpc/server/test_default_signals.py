@@ -54,7 +54,7 @@ def test_sigint_that_is_ignored_or_handled_leaves_sigterm_watched(anyio_backend,
 
 
 @pytest.mark.parametrize(("number", "expected"), [(signal.SIGINT, {signal.SIGTERM}), (signal.SIGTERM, set())])
-def test_signal_receiver_of_the_program_is_kept(anyio_backend, number, expected):
+def test_serve_does_not_take_over_a_signal_that_the_application_already_receives(anyio_backend, number, expected):
     async def main():
         with anyio.open_signal_receiver(number):
             return await watched()

@@ -240,7 +240,7 @@ async def test_every_client_connecting_during_a_drain_gets_goaway():
 
 @pytest.mark.once
 @pytest.mark.parametrize("way", ["drain", "close"])
-async def test_stream_handed_to_a_stopping_server_gets_settings_and_goaway(way):
+async def test_connection_handed_to_a_stopping_server_gets_settings_and_goaway(way):
     with anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
             held, theirs = memory_pair()

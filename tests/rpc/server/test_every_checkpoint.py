@@ -51,7 +51,7 @@ async def test_server_stays_usable_after_a_cancelled_serve(tmp_path):
     await for_a_while(one)
 
 
-async def test_started_serve_returns_targets_that_outlive_its_cancellation():
+async def test_server_keeps_listening_after_the_task_that_started_serve_is_cancelled():
     async with Server([Echo()], codec=RawCodec()) as server:
         async with anyio.create_task_group() as tasks:
             [target] = await tasks.start(server.serve, "127.0.0.1:0")

@@ -38,7 +38,7 @@ WATCHERS = {
 
 
 @pytest.mark.parametrize("watcher", WATCHERS)
-def test_terminated_child_dies_and_server_keeps_serving(watcher, anyio_backend):
+def test_terminating_a_forked_child_leaves_the_parent_server_serving(watcher, anyio_backend):
     program = f"""
 from contextlib import ExitStack
 from functools import partial
@@ -71,7 +71,7 @@ anyio.run(main, backend=sys.argv[1])
     assert output_of(HEAD + program, anyio_backend) == ["0", "-15", "served", "True"]
 
 
-def test_child_keeps_neither_listener_nor_connection_open(anyio_backend):
+def test_forked_child_keeps_neither_listener_nor_connection_open(anyio_backend):
     program = """
 from orbit_net.net import connect, parse_address
 
@@ -93,7 +93,7 @@ anyio.run(main, backend=sys.argv[1])
     assert output_of(HEAD + program, anyio_backend) == ["True"]
 
 
-def test_child_that_closes_a_listener_leaves_the_socket_file(tmp_path):
+def test_forked_child_that_closes_a_listener_leaves_the_socket_file(tmp_path):
     program = """
 from orbit_net.net import listen, parse_address
 
@@ -110,7 +110,7 @@ anyio.run(main)
     assert output_of(HEAD + program, str(tmp_path / "s")) == ["0", "True"]
 
 
-def test_child_does_not_keep_a_data_directory_locked(tmp_path):
+def test_forked_child_does_not_keep_a_data_directory_locked(tmp_path):
     program = """
 from pathlib import Path
 from orbit_net._cluster.wal.files import LocalFiles

@@ -271,7 +271,7 @@ async def test_server_interceptor_can_shorten_but_not_extend_the_deadline():
     assert seen == [0, 500, 300, 500]
 
 
-async def test_a_drain_waits_for_the_interceptors():
+async def test_graceful_shutdown_waits_for_server_interceptors_to_finish():
     """What one does after the handler belongs to the call."""
     done = []
     go = anyio.Event()

@@ -183,7 +183,7 @@ async def test_drain_without_connections_returns_immediately_and_is_idempotent()
             await server.wait_closed()
 
 
-async def test_nothing_listens_after_close():
+async def test_closed_server_refuses_connections_on_its_port():
     """The port is free again once the server has closed, inside the block."""
     async with Server([Echo()], codec=RawCodec()) as server:
         [target] = await server.listen("127.0.0.1:0")

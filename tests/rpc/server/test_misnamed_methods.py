@@ -27,6 +27,6 @@ def test_implemented_rpcs_and_unrelated_methods_log_nothing(caplog, names):
     assert not caplog.records
 
 
-def test_name_check_does_not_evaluate_properties(caplog):
+def test_check_for_misnamed_rpc_handlers_does_not_evaluate_properties(caplog):
     Server([type("Store", (KvBase,), {"Put": property(lambda _: pytest.fail("evaluated"))})()])
     assert not caplog.records

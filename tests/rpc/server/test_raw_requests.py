@@ -270,7 +270,7 @@ async def test_request_expired_on_arrival_is_deadline_exceeded():
         await assert_no_leaks(server)
 
 
-async def test_unread_requests_return_their_credit():
+async def test_unread_requests_return_their_flow_control_credit():
     """Handlers that read nothing give the connection's window back: what was announced covers what was sent."""
 
     class Deaf(Echo):

@@ -84,7 +84,7 @@ async def test_error_is_trailers_only_unless_headers_were_already_sent(setting, 
         assert dict(frames[-1].fields)["grpc-status"] == "10"
 
 
-async def test_interceptor_rejection_sends_no_initial_metadata_in_at_once_mode():
+async def test_interceptor_rejection_sends_no_initial_metadata_even_with_eager_headers():
     async def gate(call, proceed):
         raise GRPCError(Status.UNAUTHENTICATED, "who?")
 

@@ -54,7 +54,7 @@ async def test_added_service_answers_on_a_connection_that_was_rejected_before(hi
             server.add_service(Echo())
 
 
-async def test_any_path_is_routed_and_an_ok_status_carries_a_message():
+async def test_custom_router_serves_any_method_path_and_ok_status_can_carry_a_message():
     async def handle(call):
         await call.send_message(call.method.encode())
         await call.send_trailing_metadata(status_message="fine")
@@ -69,7 +69,7 @@ async def test_any_path_is_routed_and_an_ok_status_carries_a_message():
             assert call.status_message == "fine"
 
 
-async def test_raw_metadata_has_reserved_keys():
+async def test_raw_request_metadata_exposes_reserved_headers_to_the_handler():
     class Raw(Echo):
         async def unary(self, request):
             raw = dict(current_call().raw_metadata)
@@ -95,7 +95,7 @@ async def test_tls_given_to_listen_applies_only_to_that_address(site):
 
 
 @pytest.mark.parametrize("address", ["localhost:0", "unix:socket"])
-async def test_address_is_bound_before_it_is_served(address, tmp_path, monkeypatch):
+async def test_server_can_listen_once_on_an_address_bound_in_advance(address, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with BoundAddress(address) as bound:
         with pytest.raises(ConfigurationError, match="in use"):

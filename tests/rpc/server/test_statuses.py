@@ -141,7 +141,7 @@ async def test_grpc_error_is_unwrapped_from_nested_task_groups():
     assert (error.status, error.message) == (Status.ABORTED, "inner")
 
 
-async def test_a_group_of_several_errors_is_unknown(caplog):
+async def test_handler_raising_a_group_of_several_exceptions_gives_status_unknown(caplog):
     """Two errors are no answer: UNKNOWN, and both are in the log."""
 
     async def end():
@@ -330,7 +330,7 @@ async def test_messages_before_the_error_are_delivered():
         assert raised.value.status is Status.DATA_LOSS
 
 
-async def test_foreign_cancellation_in_a_handler_fails_only_its_call_as_unknown(caplog, anyio_backend):
+async def test_stray_cancelled_error_in_a_handler_fails_only_its_call_as_unknown(caplog, anyio_backend):
     """On asyncio a handler may await something that was cancelled: UNKNOWN for its call, and the server goes on."""
     if anyio_backend == "trio":
         return  # nobody can make a Cancelled there

@@ -41,13 +41,13 @@ PROGRAMS = {
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_call_at_exit_is_answered(name):
+def test_blocking_call_during_interpreter_exit_succeeds(name):
     with serving() as stub:
         target = stub.channel.target.replace("127.0.0.1", "localhost")
         assert output_of(IMPORTS + PROGRAMS[name], target) == ["late"]
 
 
-def test_server_serves_during_all_hooks_and_is_closed_after_them(tmp_path):
+def test_blocking_server_serves_during_atexit_hooks_and_closes_after_them(tmp_path):
     if sys.implementation.name != "cpython":
         pytest.skip("not applicable: only CPython lets the loop end after the last hook")
     server = (

@@ -54,7 +54,7 @@ def test_blocking_calls_work_from_inside_the_loop_thread(target):
             BlockingEchoStub(native).unary(b"")
 
 
-def test_calls_of_two_loops_that_wait_for_each_other_use_a_third(target):
+def test_doubly_nested_blocking_calls_from_event_loop_threads_do_not_deadlock(target):
     async def interceptor(call, proceed):
         assert BlockingEchoStub(inner).unary(b"inner") == b"inner"
         await proceed(call)
@@ -82,7 +82,7 @@ def test_blocking_call_works_from_inside_its_own_dns_lookup(target, monkeypatch)
     assert responses == [None, b"finalizer"]
 
 
-def test_call_works_in_a_thread_whose_start_the_loop_waits_for(target, monkeypatch):
+def test_blocking_call_works_in_a_thread_that_the_event_loop_is_still_starting(target, monkeypatch):
     monkeypatch.setattr(loop_bound, "_check_target", lambda *_: None)  # as if the server were in another process
 
     class Interrupted(threading.Thread):
@@ -96,7 +96,7 @@ def test_call_works_in_a_thread_whose_start_the_loop_waits_for(target, monkeypat
     assert thread.response == b"finalizer"
 
 
-def test_waits_that_would_deadlock_are_rejected():
+def test_blocking_calls_that_would_deadlock_the_event_loop_are_rejected():
     class Nested(Echo):
         async def unary(self, request):
             with pytest.raises(ConfigurationError, match="runs its server"):
@@ -125,7 +125,7 @@ def test_blocking_channel_still_works_after_its_finalizer_has_run(target):
         assert BlockingEchoStub(channel).unary(b"release") == b"release"
 
 
-def test_each_operation_has_a_task_of_its_own():
+def test_each_blocking_api_operation_runs_in_its_own_asyncio_task():
     seen = weakref.WeakSet()
 
     async def is_new():
@@ -140,7 +140,7 @@ def test_each_operation_has_a_task_of_its_own():
 
 @needs_alarms
 @pytest.mark.parametrize("serializers", [("request_serializer",), ("response_deserializer",)])
-def test_exception_of_a_signal_handler_is_not_taken_for_that_of_a_serializer(target, serializers):
+def test_signal_handler_exception_during_serialization_reaches_the_blocking_caller_unchanged(target, serializers):
     def handler(*_):
         raise TimeoutError
 
@@ -167,7 +167,7 @@ def test_exception_of_a_signal_handler_is_not_taken_for_that_of_a_serializer(tar
         "grpcio.insecure_channel(target).unary_unary('/test.Echo/Unary')",
     ],
 )
-def test_loop_imports_nothing_for_a_call(target, call):
+def test_blocking_call_imports_no_module_on_the_event_loop_thread(target, call):
     """It would wait for ever for an import that a calling finalizer has interrupted."""
     program = f"""
 import sys, threading
@@ -193,7 +193,7 @@ def test_no_call_hangs_and_no_exception_is_lost_under_stress(api):
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="not applicable: another collector")
-def test_finalizers_of_a_single_caller_run_in_its_thread(target):
+def test_gc_finalizers_run_in_the_thread_of_the_only_blocking_caller(target):
     program = f"""
 import threading
 from orbit_net import grpcio
@@ -217,7 +217,7 @@ print(bool(blocked), any(blocked))
     assert output_of(program) == ["True", "False"]
 
 
-def test_deadline_of_the_adapter_holds_while_the_loop_is_blocked(target, monkeypatch):
+def test_grpcio_shim_call_times_out_even_while_the_event_loop_is_blocked(target, monkeypatch):
     monkeypatch.setattr("orbit_net.grpcio._channel._LOOP_DELAY", 0)
     lock = threading.Lock()
     with grpcio.insecure_channel(target) as channel:

@@ -48,7 +48,7 @@ def test_loop_does_not_block_on_a_log_handler_locked_by_the_caller():
     assert record.thread != threading.get_ident()
 
 
-def test_another_loop_can_run_while_the_state_of_a_task_is_set_aside():
+def test_nested_event_loop_can_run_inside_a_task_and_the_current_task_is_restored():
     async def main():
         task, state = asyncio.current_task(), _LoopState()
         result = asyncio.run(asyncio.sleep(0, "inner"))

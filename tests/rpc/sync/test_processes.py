@@ -82,7 +82,7 @@ with serving(Slow()) as stub:
     assert run(program) == ["True"] * 8 + ["goes-on"]
 
 
-def test_a_signal_between_any_two_steps_leaves_no_call_behind():
+def test_blocking_call_interrupted_by_a_signal_at_any_point_is_cancelled_on_the_server():
     """Calls that are interrupted while they begin, wait, or end are all cancelled at the server."""
     program = """
 import random

@@ -139,7 +139,7 @@ ENDS = [_reset, _break_stream, _break_connection, _leave, _close, _cancel_run, _
 
 @pytest.mark.parametrize("end", [*ENDS, _go_away])
 @pytest.mark.parametrize("client", [True, False])
-async def test_a_stream_that_ends_wakes_all_who_wait_on_it(site, client, end):
+async def test_ending_a_stream_wakes_its_blocked_senders_and_receiver(site, client, end):
     """One task receives, several wait for room; nobody is left behind, whatever ended the stream."""
     if end is _go_away and not client:
         return  # it is about streams of a client
@@ -223,7 +223,7 @@ async def test_blocked_senders_resume_at_the_low_water_mark(site, client):
     made.stream.release()
 
 
-async def test_idle_writer_admits_a_sender_with_open_window_despite_a_full_queue(site):
+async def test_stream_with_an_open_window_can_send_although_another_fills_the_send_queue(site):
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
     blocking, reading = made.streams
@@ -244,7 +244,7 @@ async def test_idle_writer_admits_a_sender_with_open_window_despite_a_full_queue
         stream.release()
 
 
-async def test_one_small_message_of_each_stream_passes_a_full_queue(site):
+async def test_full_connection_send_queue_still_admits_one_small_message_per_stream(site):
     """A stream that nobody reads keeps no other from its first word, and has no second one: the sum is bounded."""
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
@@ -258,7 +258,7 @@ async def test_one_small_message_of_each_stream_passes_a_full_queue(site):
         stream.release()
 
 
-async def test_idle_writer_admits_one_waiting_sender_at_a_time(site):
+async def test_full_connection_send_queue_admits_blocked_senders_one_at_a_time(site):
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=3, INITIAL_WINDOW_SIZE=0)
     made.stream.send(bytes(200))

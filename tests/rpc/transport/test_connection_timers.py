@@ -147,7 +147,7 @@ async def test_idle_client_closes_with_a_graceful_goaway(link):
     assert connection.error is None
 
 
-async def test_a_client_with_calls_is_not_idle(link):
+async def test_client_connection_with_an_open_call_does_not_hit_the_idle_timeout(link):
     """However long a call is silent; idleness begins with its end."""
     connection, peer = link(client=True, life=ConnectionAgeSettings(max_idle=50))
     stream = connection.open_stream(REQUEST)
@@ -474,7 +474,7 @@ async def test_keepalive_pings_do_not_reset_the_idle_timeout(client):
     assert watched.connection.wire.counters.keepalives >= 5
 
 
-async def test_last_call_may_end_in_a_thread_without_an_event_loop():
+async def test_connection_can_become_idle_from_a_thread_without_an_event_loop():
     """The garbage collector may end the last call in any thread: that is no error."""
     watched = Watched(client=True)
     async with anyio.create_task_group() as tasks:

@@ -33,7 +33,7 @@ def test_late_trailers_of_an_abandoned_stream_are_reported_once():
     assert "0 streams" in repr(given)
 
 
-def test_ended_or_failed_streams_are_not_tracked_for_late_trailers():
+def test_client_does_not_wait_for_late_trailers_on_ended_or_failed_streams():
     given, awaited = late_answers()
     for over in (stream(1, ended=True), stream(3, failure="lost")):
         given.add(over, print)

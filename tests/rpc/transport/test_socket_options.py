@@ -11,7 +11,7 @@ from support.echo import running
 pytestmark = pytest.mark.anyio
 
 
-async def test_rejected_options_are_logged_and_do_not_fail_the_connection(monkeypatch, caplog):
+async def test_unsupported_socket_options_are_logged_and_do_not_fail_the_connection(monkeypatch, caplog):
     real, rejecting = socket.socket.setsockopt, set()
 
     def setsockopt(self, level, option, *value):

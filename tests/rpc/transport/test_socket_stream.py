@@ -63,7 +63,7 @@ async def test_cancelled_socket_send_is_completed_by_the_next_send():
         assert received == message + b"next"
 
 
-async def test_send_now_returns_whether_all_bytes_were_written():
+async def test_non_blocking_socket_send_returns_whether_all_bytes_were_written():
     async with pair() as (near, far):
         assert near.send_now([b"one ", memoryview(b"two"), *[b"."] * 100])
         assert await far.receive() == b"one two" + b"." * 100
@@ -133,7 +133,7 @@ async def test_native_asyncio_cancellation_of_receive_loses_no_bytes(anyio_backe
         assert [await near.receive(4), await near.receive(4)] == [b"abcd", b"ef"]
 
 
-async def test_bytes_keep_their_order_after_a_cancellation(anyio_backend_name):
+async def test_socket_bytes_keep_their_order_after_a_cancelled_receive(anyio_backend_name):
     """Though the read before had filled its room, so that the socket is asked first: what is in hand is older."""
     if anyio_backend_name != "asyncio":
         pytest.skip("not applicable: trio has no foreign cancellation")
@@ -254,7 +254,7 @@ async def test_unary_calls_of_any_size_work_over_socket_streams():
 
 
 @pytest.mark.slow
-async def test_a_small_call_passes_a_large_message():
+async def test_small_calls_complete_while_a_64_mib_message_uses_the_same_connection():
     """One of 64 MiB is on its way on the same connection, and calls beside it wait for a frame at a time."""
     settings, channel_settings = ServerSettings(max_receive_message=2**27), ChannelSettings(max_receive_message=2**27)
     with anyio.fail_after(HANG):

@@ -56,7 +56,7 @@ async def response(make, *messages, **options):
     return connection, peer, stream
 
 
-async def test_what_arrived_before_a_failure_stays_readable(make):
+async def test_messages_received_before_connection_loss_stay_readable(make):
     """A lost connection takes nothing away that is here already."""
     _, _, stream = await response(make, b"one", b"two")
     stream.fail(LOST)
@@ -66,7 +66,7 @@ async def test_what_arrived_before_a_failure_stays_readable(make):
     stream.release()
 
 
-async def test_urgent_stream_failure_discards_buffered_messages(make):
+async def test_deadline_expiry_discards_a_streams_buffered_messages(make):
     """A deadline that has passed counts from its moment."""
     _, _, stream = await response(make, b"one", b"two")
     stream.fail(LATE)
@@ -74,7 +74,7 @@ async def test_urgent_stream_failure_discards_buffered_messages(make):
     stream.release()
 
 
-async def test_urgent_failure_interrupts_reading_a_burst_of_buffered_messages(make):
+async def test_deadline_expiry_interrupts_reading_a_burst_of_buffered_messages(make):
     _, _, stream = await response(make, *[b"x"] * 300)
     taken = 0
     async with anyio.create_task_group() as tasks:
@@ -109,7 +109,7 @@ async def test_reading_a_message_burst_yields_at_least_every_128_messages(make):
     stream.release()
 
 
-async def test_returned_credit_includes_the_five_byte_message_prefix(make):
+async def test_returned_flow_control_credit_includes_the_five_byte_message_prefix(make):
     connection, _, stream = await response(make, *[b"x" * 10] * 7)
     for number in range(1, 8):
         await stream.receive()
@@ -138,7 +138,7 @@ async def test_waiting_for_a_large_message_opens_the_window(make):
     stream.release()
 
 
-async def test_only_an_urgent_failure_affects_a_stream_with_a_complete_response(make):
+async def test_completed_response_survives_connection_loss_but_not_deadline_expiry(make):
     connection, peer, stream = await response(make, b"reply")
     await peer.send(peer.headers(1, [("grpc-status", "0")], end=True))
     await until(lambda: stream.ended)
@@ -198,7 +198,9 @@ async def test_per_stream_message_limit_does_not_affect_other_streams(make, size
     ("code", "debug", "too_often"),
     [(CALM, b"too_many_pings", True), (CALM, b"flood", False), (0, b"too_many_pings", False), (1, b"", False)],
 )
-async def test_only_calm_goaway_with_too_many_pings_sets_pinged_too_often(make, code, debug, too_often):
+async def test_client_detects_ping_throttling_only_from_goaway_enhance_your_calm_too_many_pings(
+    make, code, debug, too_often
+):
     """Only GOAWAY(ENHANCE_YOUR_CALM) with too_many_pings blames our pings (gRFC A8); a peaceful one is no error."""
     connection, peer, _ = await make(client=True)
     await peer.send(peer.goaway(0, code, debug))
@@ -333,7 +335,7 @@ async def test_stream_is_writable_until_trailers_reset_or_release(make):
     assert connection.counters.refused == 0
 
 
-async def test_rejected_call_is_counted_and_marks_the_connection_as_answered(make):
+async def test_server_counts_a_rejected_call_and_its_flood_guard_treats_it_as_answered(make):
     connection, peer, requests = await make(client=False)
     await peer.send(peer.headers(1, request_headers()))
     await until(lambda: requests)

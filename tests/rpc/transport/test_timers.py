@@ -44,7 +44,7 @@ async def jumping(timers):
         yield timers
 
 
-async def test_timers_now_follows_the_event_loop_clock():
+async def test_timer_queue_clock_follows_the_event_loop_clock():
     timers = Timers()
     for running in (False, True, False):
         async with anyio.create_task_group() as tasks:
@@ -69,7 +69,7 @@ async def test_timers_fire_by_time_then_by_insertion_order(timers):
     assert fired == ["earliest", "first", "second", "late"]
 
 
-async def test_an_earlier_timer_wakes_the_task(timers):
+async def test_adding_an_earlier_timer_wakes_the_sleeping_timer_task(timers):
     """A timer that is due before the one being waited for fires in its own time."""
     fired = []
     timers.add(anyio.current_time() + 3600, Target(fired, "far"))
@@ -123,7 +123,7 @@ async def test_cancelled_timers_do_not_accumulate_in_the_heap(timers):
 
 
 @pytest.mark.parametrize("early", [0.0005, 0.01, 0.049, 0.051, 5.0])
-async def test_a_timer_that_is_only_a_little_earlier_is_on_time(early, jumping):
+async def test_timer_due_just_before_the_next_scheduled_one_fires_on_time(early, jumping):
     """However close before the one that is slept for, it does not wait for that."""
     fired = []
     when = anyio.current_time() + 10

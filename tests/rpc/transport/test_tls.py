@@ -229,7 +229,7 @@ async def test_mutual_tls_from_memory_leaves_no_file(site, form, platform, tmp_p
     assert list(tmp_path.iterdir()) == []
 
 
-def test_in_memory_key_needs_a_temporary_file_only_on_windows(platform, tmp_path):
+def test_in_memory_tls_key_needs_a_temporary_file_only_on_windows(platform, tmp_path):
     """It is private, and removed also after an error."""
     seen = []
 
@@ -342,7 +342,7 @@ async def test_server_name_outside_the_sans_and_wildcards_is_rejected(name, name
     assert "host name mismatch" in await outcome(named[0], TlsConfig(ca=named[1], server_name=name))
 
 
-async def test_name_with_underscore_still_needs_a_trusted_chain(named, site):
+async def test_tls_server_name_with_underscore_still_needs_a_trusted_chain(named, site):
     """Only the name check is ours."""
     assert "unknown authority" in await outcome(named[0], site.for_client(server_name="my_app.svc.test"))
 

@@ -96,7 +96,7 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("name", ENDINGS)
-async def test_a_flood_ends_its_own_connection(victim, name):
+async def test_http2_flood_gets_goaway_while_other_clients_are_still_served(victim, name):
     """GOAWAY with the right code, flushed; little CPU, little memory, and the other client is served."""
     data, code = ENDINGS[name]
     async with victim.watched():

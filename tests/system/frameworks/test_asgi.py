@@ -113,7 +113,7 @@ def test_calls_are_served_and_a_disconnect_cancels_its_handler(program, command,
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-def test_curl_prints_what_the_page_shows(folder):
+def test_documented_curl_commands_print_their_documented_output(folder):
     (folder / "large").write_bytes(b" " * 5_000_000)
     serve = ["orbit_net.cli", "serve", "greeter:Greeter", "--web", "--listen", "127.0.0.1:0"]
     with running(folder, serve) as process:

@@ -64,7 +64,7 @@ async def test_lifespan_opens_resources_in_order_and_closes_them_in_reverse(kind
 
 
 @pytest.mark.parametrize("kind", CONTEXTS)
-async def test_a_start_that_fails_closes_what_was_opened(kind):
+async def test_failed_lifespan_startup_closes_the_resources_already_opened(kind):
     """And the error is that of the start."""
     seen = []
     with pytest.raises(LookupError):
@@ -137,7 +137,7 @@ async def test_call_that_is_open_at_shutdown_is_answered(kind):
     assert replies == [b"answered"]
 
 
-async def test_failed_startup_closes_without_a_drain():
+async def test_failed_lifespan_startup_closes_resources_without_draining_them():
     class Drainable(Life):
         async def drain(self):
             self.seen.append("drained")

@@ -121,7 +121,7 @@ def test_simulated_power_loss_keeps_synced_data_and_may_damage_the_rest():
     assert len(ends) == 6, ends
 
 
-def test_a_killed_process_loses_nothing_that_it_wrote(machine):
+def test_simulated_process_kill_keeps_unsynced_disk_writes(machine):
     """The system has it, synced or not; only a later loss of power may take it."""
     machine.disk.open(ROOT / "log", create=True).write(0, b"a" * 1000)
     machine.restart("kill")

@@ -63,7 +63,7 @@ async def read_all(stream, into):
             into.append(data)
 
 
-def test_streams_are_whole_and_in_order_on_a_bad_network(world):
+def test_simulated_tcp_delivers_all_bytes_in_order_despite_loss_and_partitions(world):
     """What TCP promises holds: lost packets only take longer, and so does a cut that ends."""
     world.network.conditions = Conditions(loss=0.2, spread=0.02)
     received, took = [], []
@@ -117,7 +117,7 @@ def test_simulated_kill_closes_streams_but_power_loss_is_silent(world, end, seco
     assert found == ([error] if error else [])
 
 
-def test_a_restarted_machine_resets_old_streams(world):
+def test_simulated_host_restart_resets_its_old_tcp_connections(world):
     """What the old process had is unknown to the new one."""
     found = []
 

@@ -18,7 +18,7 @@ def world():
         yield world
 
 
-def test_each_host_has_a_clock_of_its_own(world):
+def test_each_simulated_host_has_its_own_clock_offset_and_rate(world):
     """One began at another time, one runs twice as fast; a sleep takes as long as the sleeper's clock says."""
     woken = {}
 

@@ -57,7 +57,7 @@ def test_benchmark_result_is_the_median_of_its_rounds() -> None:
     assert cell.cores == pytest.approx(30_000 * 45e-6)
 
 
-def test_ratio_is_ours_divided_by_theirs() -> None:
+def test_benchmark_ratio_is_our_cpu_time_divided_by_the_other_librarys() -> None:
     """Below one means less CPU than the peer, on each side by itself."""
     assert _report().ratios()[0] == Ratio(
         "unary", "orbit_net/asyncio", "grpclib", {"client": pytest.approx(1 / 8), "server": pytest.approx(1 / 6)}, 1.0
@@ -75,12 +75,12 @@ def test_benchmark_report_round_trips_through_json() -> None:
     ("value", "text"),
     [(None, "–"), (2.944, "2.94"), (0.5, "0.50"), (23.06, "23.1"), (164.4, "164"), (12345.6, "12,346")],
 )
-def test_figure_has_three_significant_digits(value: float | None, text: str) -> None:
+def test_benchmark_numbers_are_printed_with_three_significant_digits(value: float | None, text: str) -> None:
     """Figures are as exact as a reader can use, and no latency is a dash."""
     assert figure(value) == text
 
 
-def test_markdown_tables_are_rectangular() -> None:
+def test_benchmark_markdown_table_rows_have_as_many_cells_as_their_header() -> None:
     """Every row of a table has as many cells as its header."""
     tables = [block for block in markdown(_report()).split("\n\n") if block.startswith("|")]
     assert [len(table.splitlines()) for table in tables] == [2 + CELLS, 2 + CELLS]
@@ -88,13 +88,13 @@ def test_markdown_tables_are_rectangular() -> None:
         assert len({line.count("|") for line in table.splitlines()}) == 1
 
 
-def test_cores_for_a_goal_follow_from_the_cpu_time() -> None:
+def test_benchmark_report_derives_cores_needed_for_a_target_rate_from_cpu_time() -> None:
     """20 and 25 µs a call are 50,000 and 40,000 calls a second on a core."""
     report = replace(_report(), table=replace(CALLS, goals=(100_000,)))
     assert "| orbit_net/asyncio | 50,000 | 40,000 | 2 + 3 |" in markdown(report)
 
 
-def test_terminal_columns_are_aligned() -> None:
+def test_benchmark_report_terminal_columns_are_aligned() -> None:
     """Figures of one column end at the same place."""
     lines = terminal(_report()).splitlines()
     header = next(line for line in lines if line.startswith("workload"))
@@ -104,7 +104,7 @@ def test_terminal_columns_are_aligned() -> None:
     assert all(line[end - 1].isdigit() and line[end] == " " for line in rows)
 
 
-def test_report_without_a_peer_has_no_ratio_to_it() -> None:
+def test_benchmark_report_omits_ratios_to_a_library_that_was_not_measured() -> None:
     """A peer that is not installed leaves a smaller table behind, not an error."""
     report = _report(without=("grpclib",))
     assert {ratio.reference for ratio in report.ratios()} == {"grpcio aio"}

@@ -10,7 +10,7 @@ def cell(*rates):
     return {"rate": rates, "cpu_us": [1e6 / rate for rate in rates]}
 
 
-def test_ratio_is_the_median_of_each_rounds_ratio_to_the_lower_rate():
+def test_durable_actor_benchmark_reports_the_median_ratio_to_the_slower_baseline():
     row = {"store": "S", "loop": "L", "bare": cell(1000, 4000, 4000), "stateless": cell(2000, 2000, 2000)}
     row |= {"durable": cell(500, 1000, 400), "crowded": cell(250, 250, 250)}
     text = durable.markdown(durable.document([row], 3, 1, (10, 1000), "today"))
@@ -19,7 +19,7 @@ def test_ratio_is_the_median_of_each_rounds_ratio_to_the_lower_rate():
 
 
 @pytest.mark.slow
-def test_every_workload_is_measured(monkeypatch):
+def test_durable_actor_benchmark_reports_a_rate_for_every_workload(monkeypatch):
     monkeypatch.setattr(durable, "STORES", {"sqlite": "SQLite"})
     monkeypatch.setattr(durable, "LOOPS", ("asyncio",))
     [row] = durable.measure(1, 0.01, (10, 100), print)

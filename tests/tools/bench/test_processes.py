@@ -19,7 +19,7 @@ def _worker(program: str) -> Worker:
     return Worker("example", command=("-c", program))
 
 
-def test_worker_answers_a_command() -> None:
+def test_benchmark_worker_responds_to_a_command_and_exits_cleanly() -> None:
     """A command goes out with its limit, and the answer comes back; leaving ends the process."""
     with _worker(_ECHO) as worker:
         assert worker.ask(limit=10.0, do="cpu") == {"do": "cpu", "limit": 10.0}
@@ -27,7 +27,7 @@ def test_worker_answers_a_command() -> None:
     assert "ended with 0" in repr(worker)
 
 
-def test_worker_runs_on_the_interpreter_that_is_named(tmp_path: Path) -> None:
+def test_benchmark_worker_runs_on_the_given_python_interpreter(tmp_path: Path) -> None:
     """So that one runtime can be measured on two."""
     other = tmp_path / "other"
     other.write_text("#!/bin/sh\necho '{\"arguments\": \"'$*'\"}'\n")
@@ -51,7 +51,7 @@ def test_benchmark_worker_that_prints_invalid_json_fails() -> None:
         worker.answer(limit=10.0)
 
 
-def test_worker_that_ignores_the_end_of_its_input_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_benchmark_worker_that_ignores_stdin_eof_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that hangs is terminated, and one that ignores that is killed."""
     monkeypatch.setattr("benchmarks.processes._GRACE_SECONDS", 0.2)
     with _worker(_DEAF) as worker:

@@ -17,7 +17,7 @@ def latencies_of(durations):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_quantiles_are_right_to_half_a_percent(seed):
+def test_latency_histogram_quantiles_are_accurate_to_half_a_percent(seed):
     """Whatever the durations are, from microseconds to minutes."""
     chance = Random(seed)
     durations = [chance.lognormvariate(-5, 3) + 1e-6 for _ in range(5_000)]

@@ -89,7 +89,7 @@ async def test_closed_loop_p99_hides_a_server_stall():
     assert run.results.latencies[Status.OK].quantiles([0.99])[0] < 0.02
 
 
-async def test_load_run_counts_due_calls_that_were_never_made():
+async def test_load_generator_counts_scheduled_calls_that_were_never_made():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=10, duration=2, rate=100), standing_still(1.0, 5.0))
         await run.run()
@@ -118,7 +118,7 @@ async def test_cancelled_load_run_does_not_count_future_calls_as_missed():
     assert (run.results.count, run.never_made, run.waiting) == (5, 0, [])
 
 
-async def test_errors_are_counted_by_status_and_text():
+async def test_load_generator_counts_errors_by_status_and_message():
     """With their latency, in a place of their own; texts that are all different do not fill the memory."""
 
     async def call(caller, number):
@@ -175,7 +175,7 @@ async def test_timeline_of_a_long_run_widens_its_buckets_and_loses_no_call():
     assert all(part.longest == pytest.approx(1.0) for part in timeline.parts)
 
 
-def test_load_defaults_to_200_calls_unless_a_duration_is_given():
+def test_load_generator_defaults_to_200_calls_unless_a_duration_is_given():
     assert LoadSettings().most == 200
     assert LoadSettings(duration=1.0).most == float("inf")
     assert LoadSettings(duration=1.0, total=5).most == 5
@@ -183,12 +183,12 @@ def test_load_defaults_to_200_calls_unless_a_duration_is_given():
 
 @pytest.mark.parametrize("rate", [0.3, 1, 3, 7, 10, 49.9, 1_000])
 @pytest.mark.parametrize("elapsed", [0.0, 0.1, 0.3, 1 / 3, 0.7, 1.0, 2.9])
-def test_count_of_due_calls_agrees_with_each_calls_due_time(rate, elapsed):
+def test_load_generator_count_of_scheduled_calls_matches_their_start_times(rate, elapsed):
     load = LoadSettings(rate=rate, total=5_000)
     assert load.due_before(elapsed) == sum(load.due_at(call) < elapsed for call in range(5_000))
 
 
-def test_due_calls_are_capped_by_total_and_duration():
+def test_load_generator_caps_scheduled_calls_by_total_and_duration():
     assert LoadSettings(rate=100, total=30).due_before(10) == 30
     assert LoadSettings(rate=100, duration=0.5).due_before(10) == 50
     assert LoadSettings(duration=0.5).due_before(10) == 0

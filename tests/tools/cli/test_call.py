@@ -123,14 +123,14 @@ def test_call_sends_rpc_headers_but_not_reflection_headers(call):
     assert "x-b" not in err
 
 
-def test_expand_headers_substitutes_variables_and_rejects_unset_ones(call, monkeypatch):
+def test_call_command_expand_headers_substitutes_variables_and_rejects_unset_ones(call, monkeypatch):
     monkeypatch.setenv("TOKEN", "s3cret")
     options = ["-v", "--expand-headers", "-H", "x-a: ${TOKEN}!"]
     assert "x-a: s3cret!" in call(f"{LIBRARY}/GetBook", *options)[2]
     assert call(f"{LIBRARY}/GetBook", *options, "-H", "b: ${NO_SUCH}")[0] == 2
 
 
-def test_emit_defaults_prints_unset_fields(call):
+def test_call_command_emit_defaults_prints_unset_fields(call):
     _, out, _ = call("grpc.health.v1.Health/Watch", "-d", '{"service": "a.Down"}')
     assert json.loads(out) == {"status": "NOT_SERVING"}
     _, out, _ = call(f"{LIBRARY}/AddBooks", "--emit-defaults")

@@ -58,7 +58,7 @@ def test_healthy_cluster_screen_shows_the_leader_and_a_row_per_node():
     assert "TROUBLE" not in lines
 
 
-def test_node_row_shows_rates_latencies_and_replication_lag():
+def test_top_command_node_row_shows_rates_latencies_and_replication_lag():
     census = cluster(report("node-2", uptime=12.0, calls=500, errors=10))
     assert cells(census, "node-2") == {
         "NODE": "node-2",
@@ -80,7 +80,7 @@ def test_node_row_shows_rates_latencies_and_replication_lag():
     assert cells(census, "node-1")["BEHIND"] == "0"
 
 
-def test_newly_started_node_shows_zeros_and_no_leader():
+def test_top_command_shows_zeros_and_no_leader_for_a_newly_started_node():
     nothing = {name: [] for name in ("methods", "actors", "links", "members")}
     fresh = report("node-1", raft=RaftReport(), transactions=TransactionReport(), **nothing)
     census = NodeList(TARGETS[:1], 0.0)
@@ -93,7 +93,7 @@ def test_newly_started_node_shows_zeros_and_no_leader():
     assert shown(census)[0] == "1 node"
 
 
-def test_cluster_heading_ignores_a_leader_of_an_older_term():
+def test_top_command_heading_ignores_a_raft_leader_of_an_older_term():
     old = RaftReport(role="leader", term=3, leader="node-2")
     assert shown(cluster(report("node-2", uptime=12.0, raft=old)))[0] == "3 nodes  ·  leader node-1 in term 4"
     silent = cluster()
@@ -104,7 +104,7 @@ def test_cluster_heading_ignores_a_leader_of_an_older_term():
     assert shown(cluster(first={"raft": None}))[0] == "3 nodes"
 
 
-def test_trouble_table_lists_unresponsive_unready_and_in_doubt_nodes():
+def test_top_command_lists_unresponsive_unready_and_in_doubt_nodes():
     doubt = TransactionReport(in_doubt=2, oldest_in_doubt=75.0)
     census = cluster(report("node-3", uptime=12.0, not_ready=["no leader is known"], transactions=doubt))
     census.miss(TARGETS[1], "connection refused", 100.0)
@@ -118,7 +118,7 @@ def test_trouble_table_lists_unresponsive_unready_and_in_doubt_nodes():
     ]
 
 
-def test_node_that_never_responded_shows_the_time_since_polling_started():
+def test_top_command_shows_how_long_it_has_polled_a_node_that_never_responded():
     census = NodeList(TARGETS[:1], 10.0)
     census.miss(TARGETS[0], "refused", 11.0)
     assert shown(census, now=15.0)[-1].endswith("no answer since polling started 5 s ago: refused")
@@ -127,13 +127,13 @@ def test_node_that_never_responded_shows_the_time_since_polling_started():
     )
 
 
-def test_actor_table_sums_all_nodes_by_type():
+def test_top_command_actor_table_sums_all_nodes_by_type():
     later = [report(f"node-{number}", uptime=12.0, calls=200) for number in (1, 2, 3)]
     lines = shown(cluster(*later))
     assert lines[lines.index("ACTORS") + 2].split() == ["Account", "15", "3", "300", "0"]
 
 
-def test_node_rows_sort_by_column_with_unknown_values_last():
+def test_top_command_node_rows_sort_by_column_with_unknown_values_last():
     census = cluster(
         report("node-2", uptime=12.0, calls=500),
         report("node-3", uptime=12.0, calls=900),
@@ -205,7 +205,7 @@ def test_unresponsive_node_screen_shows_its_last_report_and_its_age():
 
 
 @pytest.mark.parametrize("width", [20, 40, 80, 100, 130])
-def test_table_lines_fit_narrow_terminals(width):
+def test_top_command_table_lines_fit_narrow_terminals(width):
     census = cluster(report("node-2", uptime=12.0, calls=500))
     lines = text_of(cluster_screen(overview(census, 3.0)), width)[1:]
     assert max(map(len, lines)) <= width
@@ -221,7 +221,7 @@ def painted(picture, width=130, height=12):
     return file.getvalue().split("\n")
 
 
-def test_screen_fills_the_terminal_height_with_the_key_help_last():
+def test_top_command_screen_fills_the_terminal_height_with_the_key_help_last():
     screen = cluster_screen(overview(cluster(), 3.0))
     for height in (3, 6, 12, 60):
         lines = painted(Picture(screen, "the keys"), height=height)
@@ -229,21 +229,21 @@ def test_screen_fills_the_terminal_height_with_the_key_help_last():
         assert lines[-1].startswith("the keys")
 
 
-def test_selected_row_is_scrolled_into_view():
+def test_top_command_selected_row_is_scrolled_into_view():
     targets = [f"10.0.1.{number}:1" for number in range(100)]
     screen = cluster_screen(overview(NodeList(targets, 0.0), 3.0))
     for target in (targets[0], targets[50], targets[99]):
         assert any(target in line for line in painted(Picture(screen, "", chosen=target)))
 
 
-def test_scrolling_is_clamped_at_the_last_line():
+def test_top_command_scrolling_is_clamped_at_the_last_line():
     picture = Picture(node_screen(cluster().find(TARGETS[0]), 3.0), "", first=1_000)
     lines = painted(picture, height=10)
     assert 10 < picture.first < 100
     assert any("node-3" in line for line in lines)
 
 
-def test_keys_select_open_scroll_and_leave_a_node():
+def test_top_command_keypresses_select_open_scroll_and_close_a_node_view():
     view = View()
     for key, chosen in [("down", "a"), ("down", "b"), ("j", "c"), ("down", "c"), ("up", "b"), ("page up", "a")]:
         view = view.press(key, ["a", "b", "c"])
@@ -257,7 +257,7 @@ def test_keys_select_open_scroll_and_leave_a_node():
     assert view.press("q", []).is_over
 
 
-def test_keys_are_harmless_without_rows_and_select_a_row_if_none_is():
+def test_top_command_keypress_selects_a_row_if_none_is_selected_and_ignores_an_empty_table():
     assert View().press("down", []) == View().press("enter", []) == View().press("x", ["a"]) == View()
     assert View().press("up", ["a", "b"]).chosen == "b"
     assert View().press("enter", ["a", "b"]).inside == "a"

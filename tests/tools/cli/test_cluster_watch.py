@@ -35,13 +35,13 @@ def names(census):
     return [sighting.name for sighting in census]
 
 
-def test_node_list_discovers_members_from_one_nodes_report(census):
+def test_cluster_monitor_discovers_members_from_one_nodes_report(census):
     assert census.targets == [FIRST, SECOND, THIRD]
     assert names(census) == ["node-1", "node-2", "node-3"]
     assert [sighting.answers for sighting in census] == [True, False, False]
 
 
-def test_node_list_skips_stopped_members_and_non_tcp_addresses():
+def test_cluster_monitor_skips_stopped_members_and_non_tcp_addresses():
     census = NodeList([FIRST], 0.0)
     addresses = {"a": "unix:/run/docker.sock", "b": "", "c": "evil\x1b[2J", "d": "https://10.0.0.4:443", "e": SECOND}
     members = [MemberReport(node_id=name, address=address, status="ACTIVE") for name, address in addresses.items()]
@@ -50,7 +50,7 @@ def test_node_list_skips_stopped_members_and_non_tcp_addresses():
     assert census.targets == [FIRST, "10.0.0.4:443", SECOND]
 
 
-def test_node_list_holds_at_most_500_nodes():
+def test_cluster_monitor_holds_at_most_500_nodes():
     """A report can name any number of addresses."""
     census = NodeList([FIRST], 0.0)
     members = [MemberReport(node_id=f"n{one}", address=f"10.1.{one >> 8}.{one & 255}:1") for one in range(5_000)]
@@ -58,7 +58,7 @@ def test_node_list_holds_at_most_500_nodes():
     assert len(census) == 500
 
 
-def test_node_reached_at_two_addresses_is_listed_once(census):
+def test_cluster_monitor_lists_a_node_reached_at_two_addresses_once(census):
     both = NodeList(["localhost:7001", SECOND], 0.0)
     both.hear(SECOND, report("node-2"), 1.0)
     assert FIRST in both.targets
@@ -74,7 +74,7 @@ def test_two_nodes_with_the_same_name_are_both_listed():
     assert names(census)[:2] == ["node-1", "node-1"]
 
 
-def test_node_list_drops_the_old_address_of_a_node_that_moved(census):
+def test_cluster_monitor_drops_the_old_address_of_a_node_that_moved(census):
     census.hear(SECOND, report("node-2"), 1.0)
     census.miss(SECOND, "refused", 2.0)
     moved = MemberReport(node_id="node-2", address="10.0.0.9:7001", status="ACTIVE")
@@ -121,19 +121,19 @@ def totals(calls, errors=0, counts=()):
     return Totals(calls, errors, BOUNDS if counts else (), counts)
 
 
-def test_a_rate_is_the_difference_of_two_reports():
+def test_cluster_monitor_computes_call_rates_from_the_difference_of_two_samples():
     """By the seconds that the node itself counts between them."""
     found = totals(250, 20).traffic(totals(50, 10), 2.0)
     assert (found.calls, found.errors, found.median) == (100.0, 5.0, None)
 
 
-def test_one_report_makes_no_rate():
+def test_cluster_monitor_shows_no_call_rate_from_a_single_sample():
     """Nor do two of the same moment."""
     assert totals(250).traffic(totals(50), None) == Traffic()
     assert totals(250).traffic(totals(50), 0.0) == Traffic()
 
 
-def test_new_or_reset_counter_is_rated_from_zero():
+def test_cluster_monitor_computes_the_rate_of_a_new_or_reset_counter_from_zero():
     assert totals(30).traffic(None, 2.0).calls == 15.0
     assert totals(30, 2).traffic(totals(1_000, 1), 2.0) == Traffic(15.0, 1.0)
 
@@ -145,13 +145,13 @@ def test_latency_quantiles_cover_only_the_interval_between_reports():
     assert found.slow == pytest.approx(0.0099)
 
 
-def test_latency_is_unknown_without_calls_and_capped_at_the_last_bucket():
+def test_cluster_monitor_latency_is_unknown_without_calls_and_capped_at_the_last_bucket():
     before = totals(100, 0, (0, 0, 100, 0))
     assert before.traffic(before, 1.0) == Traffic(0.0, 0.0, None, None)
     assert totals(10, 0, (0, 0, 0, 10)).traffic(None, 1.0).median == 1.0
 
 
-def test_changed_histogram_bounds_reset_the_latency_baseline():
+def test_cluster_monitor_resets_its_latency_baseline_when_histogram_buckets_change():
     """A node of another version has other bounds; its calls are still counted."""
     before = Totals(100, 0, (0.5,), (100, 0))
     assert totals(200, 0, (10, 0, 0, 0)).traffic(before, 1.0).median == pytest.approx(0.005)
@@ -191,7 +191,7 @@ class Watching:
         return await self._tasks.__aexit__(*error)
 
 
-async def test_a_node_that_does_not_answer_delays_no_other():
+async def test_cluster_monitor_keeps_polling_other_nodes_while_one_does_not_respond():
     """The others are asked on and on while it is waited for."""
     async with fake_cluster("node-1", "node-2", "node-3") as (servers, nodes):
         nodes["node-2"].silence = anyio.Event()
@@ -204,7 +204,7 @@ async def test_a_node_that_does_not_answer_delays_no_other():
             await until(lambda: all(sighting.answers for sighting in census))
 
 
-async def test_watch_lists_transactions_only_on_nodes_with_some_in_doubt():
+async def test_cluster_monitor_lists_transactions_only_for_nodes_with_in_doubt_ones():
     async with fake_cluster("node-1", "node-2") as (servers, nodes):
         nodes["node-2"].fields["transactions"] = TransactionReport(in_doubt=1, oldest_in_doubt=75.0)
         async with Watching(servers["node-1"].address) as census:
@@ -239,7 +239,7 @@ async def test_watch_sees_a_restarted_node_without_waiting_for_backoff():
             await until(lambda: sighting.answers)
 
 
-async def test_watch_reports_a_server_without_the_operator_service():
+async def test_cluster_monitor_reports_a_server_without_the_operator_service():
     async with Server([GrpcHealthService(HealthRegistry())]) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Watching(target) as census:

@@ -23,7 +23,7 @@ def test_options_and_a_bare_port_may_precede_the_command(foreign, capsys, line, 
     assert printed in capsys.readouterr().out
 
 
-def test_leading_options_follow_a_subcommand_and_precede_its_literal_arguments():
+def test_cli_moves_leading_options_after_the_subcommand_and_before_the_double_dash():
     given = ["-plaintext", "kv", "put", ":1", "--", "-json"]
     assert command_first(given) == ["kv", "put", ":1", "-plaintext", "--", "-json"]
 

@@ -64,7 +64,7 @@ def redirect(monkeypatch, encoding):
 
 @pytest.mark.parametrize("field", ["doc", "labels"])
 @pytest.mark.parametrize("name", ["Person", "https://schema.org/Person", "e.E"])
-def test_a_type_key_outside_an_any_is_an_ordinary_key(field, name, options, capsys):
+def test_call_command_treats_a_json_type_key_outside_protobuf_any_as_an_ordinary_key(field, name, options, capsys):
     request = {field: {"@type": name}}
     assert main(["call", *options, "e.E/Echo", "-d", json.dumps(request)]) == 0
     assert json.loads(capsys.readouterr().out) == request
@@ -82,7 +82,7 @@ def test_a_type_key_outside_an_any_is_an_ordinary_key(field, name, options, caps
     ],
     ids=["service as type", "unknown type", "deep JSON", "deep text", "undecodable", "deep reply"],
 )
-def test_a_bad_request_or_reply_gives_one_line(arguments, error, options, capsys):
+def test_call_command_reports_an_invalid_request_or_response_in_one_line(arguments, error, options, capsys):
     assert main(["call", *options, *arguments]) in (1, 2)
     [line] = capsys.readouterr().err.splitlines()
     assert error in line
@@ -102,13 +102,13 @@ def test_a_reply_has_json_escapes_where_the_output_is_not_utf8(encoding, options
 
 @pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
-def test_bench_draws_in_any_encoding(encoding, options, monkeypatch):
+def test_bench_command_prints_its_histogram_with_any_stdout_encoding(encoding, options, monkeypatch):
     output = redirect(monkeypatch, encoding)
     assert main(["bench", *options, "e.E/Echo", "-n", "20"]) == 0
     assert re.search(rb"<= .*#", output.getvalue())
 
 
-def test_each_symbol_of_the_commands_has_an_ascii_stand_in(monkeypatch):
+def test_every_unicode_symbol_in_cli_output_has_an_ascii_fallback(monkeypatch):
     output = redirect(monkeypatch, "ascii")
     tolerate_any_output()
     sources = "".join(

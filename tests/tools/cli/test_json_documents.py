@@ -66,6 +66,6 @@ def test_json_document_is_emitted_as_soon_as_it_is_complete():
     assert list(documents.feed("3\n")) == [Document("123", 1, 11)]
 
 
-def test_document_offset_maps_to_line_and_column_of_the_whole_input():
+def test_json_document_offset_maps_to_line_and_column_of_the_whole_input():
     assert Document("ab\ncd", 3, 5).place(1) == (3, 6)
     assert Document("ab\ncd", 3, 5).place(3) == (4, 1)

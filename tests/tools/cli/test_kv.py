@@ -74,7 +74,7 @@ def orbit_net(capsysbinary, monkeypatch):
 
 
 @pytest.mark.parametrize("cluster", [(members, 1)], indirect=True)
-def test_commands_print_keys_and_values(cluster, orbit_net):
+def test_kv_cli_commands_print_keys_and_values(cluster, orbit_net):
     [endpoint] = cluster
     results = [orbit_net("kv", name, endpoint, *rest, given=given) for (name, *rest), given in PROGRAM]
     assert {(status, errors) for status, _, errors in results} == {(0, "")}

@@ -33,7 +33,7 @@ def file(name, *imports, field=None):
     return made
 
 
-async def test_schema_queries_its_source_once_per_symbol_even_if_unknown():
+async def test_cli_looks_up_each_proto_symbol_only_once_even_if_unknown():
     """Also for what it does not have: each reply of a stream may have the same unknown Any."""
     source = Counted(file("a"))
     schema = Schema(source)

@@ -61,7 +61,9 @@ class Hooked(Tally):
 @pytest.mark.parametrize("method", ["catch", "catch_in_transaction"])
 @pytest.mark.parametrize("remote", [False, True])
 @pytest.mark.parametrize("action", ["state", "delete", "reminder", "timer"])
-async def test_error_caught_after_a_change_aborts_the_turn(actor_cluster, method, remote, action):
+async def test_actor_transaction_aborts_if_a_method_fails_after_changing_state_even_if_caught(
+    actor_cluster, method, remote, action
+):
     cluster = await actor_cluster(Tally)
     both = [cluster.actor(Tally, key) for key in ("own", "other")]
     assert [await one.add(5) for one in both] == [5, 5]
@@ -73,13 +75,13 @@ async def test_error_caught_after_a_change_aborts_the_turn(actor_cluster, method
 
 @pytest.mark.parametrize("method", ["catch", "catch_in_transaction"])
 @pytest.mark.parametrize("remote", [False, True])
-async def test_error_caught_before_any_change_keeps_the_callers_changes(actor_cluster, method, remote):
+async def test_actor_transaction_commits_if_a_caught_error_came_before_any_state_change(actor_cluster, method, remote):
     tally = (await actor_cluster(Tally)).actor(Tally, "own")
     await getattr(tally, method)("read", remote)
     assert await tally.add(0) == 1
 
 
-async def test_error_caught_in_a_hook_saves_nothing(actor_cluster):
+async def test_state_change_of_a_failed_method_is_not_saved_when_an_actor_hook_catches_the_error(actor_cluster):
     tally = (await actor_cluster(Hooked)).actor(Hooked)
     await tally.leave()
     await anyio.sleep(1)

@@ -60,7 +60,7 @@ NewRefund = make_dataclass("Refund", [("amount", int), ("reason", str), ("by", s
 
 
 @pytest.mark.parametrize(("charge", "refund"), [(NewCharge, Refund), (Charge, NewRefund), (NewCharge, NewRefund)])
-async def test_union_member_keeps_its_class_in_a_deployment_and_a_rollback(deploy, charge, refund):
+async def test_stored_union_value_keeps_its_class_across_a_code_upgrade_and_rollback(deploy, charge, refund):
     old, new = holder(list[Charge | Refund]), holder(list[charge | refund])
     await put(await deploy(old), [Charge(100), Refund(30, "damaged")])
     actor = await deploy(new)
@@ -84,7 +84,7 @@ async def test_untagged_stored_union_value_is_matched_by_its_exact_fields(deploy
     assert await get(await deploy(kind)) == [NewCharge(1), Refund(2, "x")]
 
 
-async def test_union_tags_are_stored_outside_the_state_unless_the_value_is_ambiguous(deploy, store):
+async def test_stored_actor_state_embeds_union_type_tags_only_in_ambiguous_values(deploy, store):
     await put(await deploy(holder(list[Charge | Refund])), [Charge(1), Refund(2, "x")])
     stored = store.document("Box")
     assert stored["state"] == {"value": [{"amount": 1}, {"amount": 2, "reason": "x"}]}
@@ -93,7 +93,7 @@ async def test_union_tags_are_stored_outside_the_state_unless_the_value_is_ambig
     assert store.document("Box")["state"] == {"value": [{"amount": 2, "reason": "y", "$type": "Refund"}]}
 
 
-async def test_state_upgrade_may_reorder_or_convert_union_members(deploy):
+async def test_actor_state_migration_may_reorder_or_convert_union_members(deploy):
     def upgrade_state(cls, data, version):
         data["value"][0]["reason"] = "converted"
         return {"value": data["value"][::-1]}
@@ -185,7 +185,9 @@ def set_line(index, make):
         ),
     ],
 )
-async def test_old_code_keeps_unknown_fields_with_their_objects(deploy, store, caplog, options, change, lines):
+async def test_older_actor_code_preserves_unknown_fields_of_nested_state_objects(
+    deploy, store, caplog, options, change, lines
+):
     (new, state, line, mode), (old, _, old_line, _) = shop(new=True, **options), shop(new=False, **options)
     value = state([line("tea", 1, "1"), line("rice", 1, "2")], mode(3, True, "m"), "root")
     await run(await deploy(new), lambda self: setattr(self, "state", value))
@@ -221,7 +223,7 @@ async def test_stored_named_tuple_and_typed_dict_may_gain_a_field_between_versio
     assert await get(await deploy(new)) == ([NewPoint(0, 7), NewPoint(1, 2)], {"a": 5, "b": 2})
 
 
-async def test_named_tuple_passes_unknown_fields_only_to_its_copies(deploy):
+async def test_stored_named_tuple_keeps_unknown_fields_when_copied_but_not_when_rebuilt(deploy):
     def change(self):
         [point] = self.state.value
         self.state.value = [Point(point.x), point._replace(x=3), deepcopy(point), pickle.loads(pickle.dumps(point))]
@@ -251,7 +253,7 @@ async def test_result_carries_unknown_fields_to_another_actor(deploy, decorate, 
 
 
 @pytest.mark.parametrize("inner", [Counter, lambda: defaultdict(int), lambda: OrderedDict(pen=0)])
-async def test_dictionary_is_read_as_the_kind_of_its_default(deploy, inner):
+async def test_actor_state_field_with_a_defaultdict_default_is_reloaded_as_a_defaultdict(deploy, inner):
     def add(self):
         for name in [*self.state.stock, str(len(self.state.stock))]:
             self.state.stock[name]["pen"] += 1
@@ -285,7 +287,7 @@ async def test_old_code_keeps_unknown_fields_of_protobuf_messages(deploy, store)
     assert found == new([item("d"), item("c", "1"), item("b")], "2")
 
 
-async def test_set_whose_items_differ_only_in_unknown_fields_is_an_error(deploy):
+async def test_loading_a_stored_set_whose_items_differ_only_in_unknown_fields_fails(deploy):
     (_, _, line, _), (_, _, old_line, _) = shop(new=True, frozen=True), shop(new=False, frozen=True)
     await put(await deploy(holder(set[line])), {line("tea", 1, "a"), line("tea", 1, "b")})
     with pytest.raises(InvocationFailed, match="differ only in fields"):
@@ -349,7 +351,7 @@ async def test_idempotency_key_is_recognised_after_a_code_rollback(deploy):
 
 @pytest.mark.parametrize("first", ["10", "10.0", "1E+1"])
 @pytest.mark.parametrize("has_notes", [False, True])
-async def test_equal_decimals_are_the_same_arguments(deploy, store, first, has_notes):
+async def test_idempotency_key_check_treats_equal_decimals_as_the_same_argument(deploy, store, first, has_notes):
     kind = account(Decimal)
     await (await deploy(kind, idempotency_key="k")).pay(Decimal(first))
     if not has_notes:  # as 0.2.0 has saved it
@@ -386,7 +388,7 @@ async def test_renamed_class_keeps_its_state_and_reminders(actor_cluster, store)
     assert [await new.actor(kind, "ann").balance() for kind in (Account, Wallet, Savings)] == [101, 101, 0]
 
 
-async def test_renamed_union_member_keeps_its_values(deploy):
+async def test_stored_union_value_still_loads_after_its_class_is_renamed(deploy):
     @stored_as("Refund")
     @dataclass
     class Credit:
@@ -397,7 +399,7 @@ async def test_renamed_union_member_keeps_its_values(deploy):
     assert await get(await deploy(holder(NewCharge | Credit))) == Credit(2, "x")
 
 
-def test_stored_as_without_a_name_is_rejected():
+def test_actor_rename_decorator_without_a_former_name_is_rejected():
     with pytest.raises(ConfigurationError, match="former name"):
         stored_as(Savings)
 
@@ -439,7 +441,9 @@ def echoing(entry):
 
 
 @pytest.mark.parametrize("node_is_new", [False, True])
-async def test_result_keeps_its_class_between_versions_and_in_a_receipt(actor_cluster, store, node_is_new):
+async def test_union_result_keeps_its_class_across_code_versions_and_idempotent_replay(
+    actor_cluster, store, node_is_new
+):
     versions = [(Charge, Refund), (NewCharge, NewRefund)]
     charge, refund = versions[not node_is_new]
     caller = echoing(charge | refund)
@@ -450,7 +454,7 @@ async def test_result_keeps_its_class_between_versions_and_in_a_receipt(actor_cl
         assert results == entries
 
 
-def test_result_that_a_proxy_of_0_2_would_misread_is_rejected():
+def test_union_result_that_a_version_0_2_client_would_misread_is_rejected():
     method, old_proxy = ActorSchema.of(echoing(Charge | Refund)).method("echo"), Header("slot", 1)
     assert method.result_text([Charge(1)], old_proxy) == '[{"amount":1}]'
     assert method.result_text([Refund(2, "")], Header()) == '[{"amount":2,"reason":""}]'
@@ -458,7 +462,7 @@ def test_result_that_a_proxy_of_0_2_would_misread_is_rejected():
         method.result_text([Refund(2, "")], old_proxy)
 
 
-async def test_value_without_a_class_name_that_fits_two_members_is_logged(deploy, caplog):
+async def test_untagged_stored_value_that_fits_two_union_members_is_logged(deploy, caplog):
     await put(await deploy(holder(Charge)), Charge(1))
     assert await get(
         await deploy(holder(Charge | make_dataclass("Fee", [("amount", int), ("why", str, "")])))

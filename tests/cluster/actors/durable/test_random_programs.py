@@ -182,7 +182,7 @@ async def check(seed):
 
 
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 40), marks=pytest.mark.slow)], ids=["few", "many"])
-async def test_reload_after_every_turn_changes_no_result_and_no_record(virtual_time, seeds):
+async def test_reloading_actor_state_after_every_call_changes_no_result_or_stored_record(virtual_time, seeds):
     assert sum([await check(seed) for seed in seeds]) > 5 * len(seeds)
 
 
@@ -196,7 +196,7 @@ CACHE = """
 
 @pytest.mark.slow
 @pytest.mark.once
-async def test_reload_comparison_detects_an_injected_state_caching_bug(virtual_time, monkeypatch):
+async def test_random_actor_programs_detect_an_injected_state_caching_bug(virtual_time, monkeypatch):
     """The cache is dropped by a turn that reads the state and fails, and so only kept references show it."""
     mutate(monkeypatch, TurnContext, "_read_state", "self.unknown = state.unknown", CACHE.lstrip())
     keep = "vars(actor)['cached'] = changed or document.state, state.value\n    return document if"

@@ -33,7 +33,7 @@ def retry(slot, sequence, sent, **more):
     return Header(slot, sequence, sent, repeated=True, **more)
 
 
-def test_receipt_slot_replays_its_last_call_and_rejects_older_ones():
+def test_actor_deduplication_replays_a_callers_last_result_and_rejects_older_calls():
     receipts = saved(Receipts(), Header("a", 5, NOW))
     assert outcome(receipts, retry("a", 5, NOW)) == InvocationValue("1")
     assert outcome(receipts, retry("a", 6, NOW)) is None
@@ -43,7 +43,7 @@ def test_receipt_slot_replays_its_last_call_and_rejects_older_ones():
     assert (failure.description, classes_of(failure)) == ("no", "shop:Declined")
 
 
-def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
+def test_retried_actor_call_has_unknown_outcome_if_its_deduplication_record_was_evicted():
     receipts = Receipts()
     for number in range(257):
         receipts = saved(receipts, Header(str(number), 1, NOW))
@@ -54,20 +54,20 @@ def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
 
 
 @pytest.mark.parametrize("text", ["a", '"\\\n\0', "é\ud800"])
-def test_receipts_round_trip_keys_and_results_with_special_characters(text):
+def test_deduplication_records_round_trip_keys_and_results_with_special_characters(text):
     receipts = saved(Receipts(), Header(text, 1, NOW, key=text), json.dumps(text))
     assert reloaded(receipts) == receipts
     assert json.loads(outcome(reloaded(receipts), Header(key=text)).value) == text
     assert read_header(Header(text, 1, NOW).text()) == Header(text, 1, NOW)
 
 
-def test_receipt_result_size_limit_counts_utf8_bytes():
+def test_deduplicated_call_result_size_limit_counts_utf8_bytes():
     fits, too_large = (saved(Receipts(), Header(key="k"), json.dumps("é" * count)) for count in (8_000, 8_200))
     assert json.loads(outcome(reloaded(fits), Header(key="k")).value) == "é" * 8_000
     assert "too large" in outcome(too_large, Header(key="k")).description
 
 
-def test_receipts_evict_large_results_before_their_idempotency_keys():
+def test_deduplication_records_evict_large_results_before_their_idempotency_keys():
     receipts, result = Receipts(), json.dumps("x" * 10_000)
     for number in range(50):
         receipts = saved(receipts, Header(key=str(number)), result)
@@ -78,7 +78,7 @@ def test_receipts_evict_large_results_before_their_idempotency_keys():
 
 @pytest.mark.parametrize("later_call", [False, True])
 @pytest.mark.parametrize(("others", "now"), [(256, NOW), (1, NOW + 120_000)])
-def test_delayed_first_attempt_is_not_applied_after_receipt_eviction(others, now, later_call):
+def test_delayed_actor_call_is_not_applied_after_its_deduplication_record_is_evicted(others, now, later_call):
     receipts = saved(Receipts(), retry("a", 1, NOW))
     if later_call:
         receipts = saved(receipts, Header("a", 2, NOW))
@@ -93,7 +93,7 @@ def test_delayed_first_attempt_is_not_applied_after_receipt_eviction(others, now
 
 @pytest.mark.parametrize("lead", [0, 5, MINUTE, YEAR])
 @pytest.mark.parametrize("wait", [1, 10 * MINUTE, 2 * YEAR])
-def test_caller_whose_clock_is_ahead_neither_applies_twice_nor_fails_others(lead, wait):
+def test_actor_caller_with_a_fast_clock_causes_no_duplicate_execution_and_fails_no_other_caller(lead, wait):
     receipts, now = saved(Receipts(), retry("fast.0", 1, NOW + lead)), NOW + wait
     for number in range(300):
         receipts = saved(receipts, retry(f"other.{number}", 1, now), now=now)
@@ -133,7 +133,7 @@ def test_calls_succeed_again_after_the_clock_of_the_actors_node_is_corrected():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_no_attempt_of_a_saved_call_runs_again_whatever_the_callers_clocks(seed):
+def test_saved_actor_call_is_never_executed_again_under_any_caller_clock_skew(seed):
     random, receipts, now, calls = Random(seed), Receipts(), NOW, []
     leads = [random.choice([-YEAR, -MINUTE, 0, 1, 900, MINUTE, HOUR, YEAR]) for _ in range(400)]
     for sequence in range(700):

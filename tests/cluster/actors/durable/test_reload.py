@@ -124,7 +124,7 @@ def holder(annotation):
     ],
     ids=lambda one: getattr(one, "__name__", ""),
 )
-async def test_state_value_that_would_not_round_trip_fails_the_turn(actor_cluster, annotation, value, reason):
+async def test_actor_state_value_that_would_not_round_trip_fails_the_turn(actor_cluster, annotation, value, reason):
     kind = holder(annotation)
     actor = (await actor_cluster(kind)).actor(kind)
     with pytest.raises(InvocationFailed, match=rf"nothing was saved.*state\.value.*{reason}"):
@@ -144,7 +144,7 @@ async def test_state_value_that_would_not_round_trip_fails_the_turn(actor_cluste
     ],
     ids=lambda one: getattr(one, "__name__", ""),
 )
-async def test_value_is_the_same_in_the_next_turn_and_after_a_restart(actor_cluster, annotation, value):
+async def test_actor_state_value_is_unchanged_in_the_next_call_and_after_a_restart(actor_cluster, annotation, value):
     kind, store = holder(annotation), ScriptedStore()
     cluster = await actor_cluster(kind, store=store)
     await run(cluster.actor(kind), lambda self: setattr(self.state, "value", value))
@@ -203,7 +203,7 @@ class Derived:
         self.items[-1].parent = self
 
 
-async def test_derived_state_attributes_are_allowed_unless_a_turn_changes_them(actor_cluster):
+async def test_derived_actor_state_attributes_are_allowed_unless_a_turn_changes_them(actor_cluster):
     kind = scripted(Derived)
     cluster = await actor_cluster(kind)
     await run(cluster.actor(kind), lambda self: (self.state.total, self.state.add(2)))
@@ -236,7 +236,7 @@ class Plan:
         lambda self: setattr(self, "state", Plan()),
     ],
 )
-async def test_assigned_default_is_saved_and_a_read_writes_nothing(actor_cluster, assign, stored):
+async def test_default_actor_state_is_saved_when_assigned_but_not_when_only_read(actor_cluster, assign, stored):
     kind, store = scripted(Plan), ScriptedStore()
     if stored:
         store.put("Box", {"format": 1, "schema": 1, "state": stored})
@@ -264,7 +264,7 @@ class Order(Actor[Identified]):
 
 
 @pytest.mark.parametrize("has_record", [False, True])
-async def test_generated_default_is_saved_by_the_first_turn_that_sees_it(actor_cluster, has_record):
+async def test_generated_default_of_an_actor_state_field_is_saved_by_the_first_call(actor_cluster, has_record):
     store = ScriptedStore()
     if has_record:
         store.put("Order", {"format": 1, "schema": 1, "state": {}})
@@ -313,7 +313,7 @@ async def test_time_with_a_zone_is_rejected_as_a_state_dict_key(actor_cluster):
         )
 
 
-async def test_error_of_a_constructor_is_in_the_log_and_not_in_the_response(actor_cluster, caplog):
+async def test_actor_state_constructor_error_text_is_logged_but_not_sent_to_the_caller(actor_cluster, caplog):
     def check(self):
         if self.cents < 0:
             raise ValueError("negative " + "price")

@@ -115,7 +115,7 @@ async def test_transactional_reminders_that_are_due_together_all_fire(actor_clus
     assert await cluster.actor(Wallet, "ann").balance() == 9
 
 
-async def test_idle_node_reads_no_pending_reminders(virtual_time):
+async def test_node_reads_no_reminders_from_the_store_while_none_is_due(virtual_time):
     store = ScriptedStore()
     for number in range(1_000):
         store.apply([Write(f"Alarm/{number}", 0, 0, b"{}", 2**50)])
@@ -124,7 +124,7 @@ async def test_idle_node_reads_no_pending_reminders(virtual_time):
     assert (store.entries_read, store.loads) == (0, 0)
 
 
-async def test_unreadable_and_foreign_actors_do_not_block_other_reminders(actor_cluster):
+async def test_corrupt_records_and_unknown_actor_types_do_not_block_other_reminders(actor_cluster):
     store = ScriptedStore()
     for actor in ["Alarm/bad", "Alarm/#x", *(f"Other/{number}" for number in range(300))]:
         store.apply([Write(actor, 0, 0, b"{}", 1)])
@@ -164,7 +164,7 @@ async def test_timer_does_not_keep_its_actor_active(actor_cluster):
     ("case", "reason"),
     list(enumerate(["amount: expected Decimal", "its own actor", "needs a time", "time zone", "every"])),
 )
-async def test_invalid_schedule_fails_the_turn(actor_cluster, caplog, case, reason):
+async def test_invalid_timer_or_reminder_schedule_fails_the_actor_call(actor_cluster, caplog, case, reason):
     with pytest.raises(InvocationFailed, match="ConfigurationError"):
         await (await actor_cluster(Alarm)).actor(Alarm).misuse(case)
     assert reason in str(caplog.records[-1].exc_info[1])
@@ -193,7 +193,7 @@ class Slow(Alarm):
         await self.actor(Alarm, key).start("timer", 1)
 
 
-async def test_reminder_cancelled_by_max_turn_backs_off_and_later_ones_fire(actor_cluster, caplog):
+async def test_reminder_that_exceeds_the_turn_time_limit_backs_off_and_later_ones_fire(actor_cluster, caplog):
     slow = (await actor_cluster(Slow, settings=ActorSettings(max_turn=4))).actor(Slow)
     await slow.hang_then_ring()
     await anyio.sleep(30)
@@ -203,14 +203,14 @@ async def test_reminder_cancelled_by_max_turn_backs_off_and_later_ones_fire(acto
 
 
 @pytest.mark.parametrize("kind", ["reminder", "timer"])
-async def test_scheduled_transaction_that_outlasts_its_lock_gets_more_time(actor_cluster, kind):
+async def test_transaction_of_a_timer_or_reminder_commits_even_if_it_outlasts_its_first_lock(actor_cluster, kind):
     cluster = await actor_cluster(Slow, Wallet)
     await cluster.actor(Slow).pay_later(kind)
     await anyio.sleep(20)
     assert await cluster.actor(Wallet, "ann").balance() == 2
 
 
-async def test_transaction_participant_without_stored_state_starts_its_timer(actor_cluster):
+async def test_timer_set_in_a_transaction_fires_on_an_actor_without_stored_state(actor_cluster):
     cluster = await actor_cluster(Slow, Alarm)
     await cluster.actor(Slow).start_timer_of("new")
     await anyio.sleep(2)

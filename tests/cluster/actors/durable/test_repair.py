@@ -74,7 +74,7 @@ def hooked():
     return Hooked
 
 
-async def test_repair_runs_between_earlier_and_later_calls_and_is_not_overwritten(hooked):
+async def test_manual_state_edit_is_ordered_between_actor_calls_and_is_not_overwritten(hooked):
     results = {}
 
     async def note(name, call):
@@ -97,7 +97,7 @@ async def test_repair_runs_between_earlier_and_later_calls_and_is_not_overwritte
     assert hooked.events == ["create", "activate", "deactivate", "create", "activate"]
 
 
-async def test_state_repair_succeeds_although_a_concurrent_activation_fails(hooked):
+async def test_manual_state_edit_succeeds_although_a_concurrent_activation_fails(hooked):
     async with nodes(hooked) as both, anyio.create_task_group() as tasks:
         both.store.put("Hooked/ann", {"format": 1, "schema": 1, "state": {"balance": "13"}})
 
@@ -111,7 +111,7 @@ async def test_state_repair_succeeds_although_a_concurrent_activation_fails(hook
         assert await both.host.actor(hooked, "ann").add(1) == 15
 
 
-async def test_repair_waits_for_the_transaction_that_holds_its_actor():
+async def test_manual_state_edit_waits_for_the_transaction_that_holds_its_actor():
     async with nodes() as both:
         ann, bob = (both.host.actor(Wallet, name) for name in ("ann", "bob"))
         await ann.deposit(10)
@@ -137,7 +137,9 @@ UNLOADABLE = {
 
 @pytest.mark.parametrize(("change", "balance"), [(DELETE, 0), (put({"balance": "7"}), 7)], ids=["delete", "put"])
 @pytest.mark.parametrize(("record", "discarded"), UNLOADABLE.values(), ids=list(UNLOADABLE))
-async def test_unloadable_record_is_shown_and_repaired_without_hooks(hooked, record, discarded, change, balance):
+async def test_unloadable_actor_state_can_be_shown_and_replaced_without_running_actor_hooks(
+    hooked, record, discarded, change, balance
+):
     async with nodes(hooked) as both:
         both.store.put("Hooked/ann", record)
         with pytest.raises(InvocationFailed, match="cannot be read"):
@@ -208,7 +210,7 @@ async def filled(both):
     return (await show(both.store, "Ledger/a"))["state"]
 
 
-async def test_shown_state_round_trips_with_tags_and_unknown_fields():
+async def test_actor_state_shown_and_written_back_keeps_type_tags_and_unknown_fields():
     async with nodes(Ledger, stored_actors.Shelf) as both:
         await filled(both)
         await both.host.actor(stored_actors.Shelf, "a").put(stored_actors.VALUE)
@@ -221,7 +223,7 @@ async def test_shown_state_round_trips_with_tags_and_unknown_fields():
         )
 
 
-async def test_items_keep_their_classes_and_zones_when_an_edit_moves_them():
+async def test_manual_state_edit_that_reorders_list_items_keeps_their_classes_and_time_zones():
     async with nodes(Ledger) as both:
         state = await filled(both)
         assert state["entries"][1] == {"$type": "Charge", "amount": 2}
@@ -259,7 +261,7 @@ async def test_items_keep_their_classes_and_zones_when_an_edit_moves_them():
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-async def test_rejected_repair_names_the_cause_and_changes_nothing(change, status, cause):
+async def test_rejected_manual_edit_of_actor_state_names_the_cause_and_changes_nothing(change, status, cause):
     async with nodes(Ledger) as both:
         await filled(both)
         before = dict(both.store.records)
@@ -287,7 +289,7 @@ class Echo(Actor[Purse]):
     [DELETE, put({"balance": 0}), put({"balance": 0, "notes": ["x" * 520_000]})],
     ids=["delete", "put", "large"],
 )
-async def test_repair_keeps_the_idempotency_keys(change, archived):
+async def test_manual_state_edit_keeps_the_idempotency_keys(change, archived):
     async with nodes(Echo) as both:
         store = both.store
         for key in "123456":
@@ -306,7 +308,7 @@ async def test_repair_keeps_the_idempotency_keys(change, archived):
         assert await both.host.actor(Echo, "ann").add(1) == "1"
 
 
-async def test_state_put_keeps_reminders_while_cancel_and_delete_remove_them():
+async def test_replacing_actor_state_keeps_reminders_while_cancel_and_delete_commands_remove_them():
     async with nodes() as both:
         for key in ("put", "cancel", "delete"):
             await both.host.actor(Wallet, key).deposit(1)
@@ -331,7 +333,7 @@ async def test_corrupt_reminder_must_be_cancelled_before_other_reminders():
         assert list(both.store.document("Wallet/ann")["reminders"]) == ["promise"]
 
 
-async def test_repair_reads_again_after_a_conflict_and_reports_an_unknown_outcome():
+async def test_manual_state_edit_retries_on_conflict_and_reports_an_unknown_commit_outcome():
     async def delayed_commit(writes):
         both.store.put("Wallet/ann", {"format": 1, "schema": 1, "state": {}})
         return both.store.apply(writes)
@@ -346,7 +348,7 @@ async def test_repair_reads_again_after_a_conflict_and_reports_an_unknown_outcom
         assert "may or may not" in (await repair(both.host, "Wallet/ann", DELETE)).reason
 
 
-async def test_state_repair_is_rejected_from_clients_and_actor_references():
+async def test_manual_state_edit_is_rejected_from_clients_and_actor_references():
     async with nodes() as both:
         await both.host.actor(Wallet, "ann").deposit(1)
         with pytest.raises(InvocationFailed, match="only cluster members"):

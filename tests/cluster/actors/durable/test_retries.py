@@ -38,7 +38,7 @@ async def test_repeated_idempotency_key_returns_the_stored_result_for_a_day(acto
     assert await keyed.deposit(ONE) == 4
 
 
-async def test_nested_call_of_a_repeated_turn_applies_once(actor_cluster):
+async def test_nested_actor_call_applies_once_when_the_outer_call_is_retried(actor_cluster):
     store = ScriptedStore()
     cluster = await actor_cluster(Wallet, store=store)
     await cluster.actor(Wallet, "ann").deposit(Decimal(5))
@@ -78,7 +78,7 @@ async def test_call_is_retried_after_a_lost_connection_and_applies_once(virtual_
         assert (await ann.balance(), await both.client.actor(Wallet, "bob").balance()) == (4, 1)
 
 
-async def test_failed_retry_does_not_claim_that_nothing_was_saved(virtual_time):
+async def test_failed_retry_of_an_actor_call_reports_that_the_first_attempt_may_have_been_saved(virtual_time):
     async with nodes() as both:
 
         async def lose(writes):
@@ -90,7 +90,7 @@ async def test_failed_retry_does_not_claim_that_nothing_was_saved(virtual_time):
             await both.client.actor(Wallet, "ann").deposit(ONE)
 
 
-async def test_sequential_calls_leave_one_receipt(actor_cluster):
+async def test_sequential_actor_calls_of_one_caller_store_one_deduplication_record(actor_cluster):
     store = ScriptedStore()
     ann = (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann")
     for _ in range(5):
@@ -107,7 +107,7 @@ async def test_idempotency_key_is_rejected_if_empty_or_the_actor_is_not_durable(
 
 
 @pytest.mark.parametrize("header", ["[1]", "é" * 200])
-def test_header_is_the_same_in_the_fast_and_the_general_codec(header):
+def test_actor_call_deduplication_header_encodes_alike_in_the_fast_and_protobuf_codecs(header):
     invocation = DurableInvocation(AddressableReference("A", key_of("a")), "m", header=header)
     data = written_short(1, invocation, None, None, 0, 0, 0, "")
     assert data == bytes(MessageConverter.to_proto(Message(1, invocation)))
@@ -160,7 +160,9 @@ async def test_retried_turn_fails_if_its_nested_call_has_different_arguments(act
 
 
 @pytest.mark.parametrize("state_changes", [False, True])
-async def test_retried_nested_call_may_differ_only_in_timestamps_and_uuids(actor_cluster, state_changes):
+async def test_arguments_of_a_retried_nested_actor_call_may_differ_only_in_timestamps_and_uuids(
+    actor_cluster, state_changes
+):
     store = ScriptedStore()
     cluster = await actor_cluster(Order, Stock, store=store)
     keyed, store.script = (
@@ -195,7 +197,9 @@ async def with_many_keys(actor_cluster, store, count):
 @pytest.mark.parametrize(
     ("method", "count"), [("reserve_all", 6), pytest.param("relay", 30, marks=pytest.mark.slow)], ids=["few", "most"]
 )
-async def test_receipts_are_archived_so_that_a_transaction_fits_the_commit_limit(actor_cluster, method, count):
+async def test_idempotency_keys_are_archived_so_that_a_transaction_fits_the_commit_size_limit(
+    actor_cluster, method, count
+):
     store = ScriptedStore()
     cluster = await with_many_keys(actor_cluster, store, count)
     for _ in range(2):
@@ -212,7 +216,7 @@ async def test_receipts_are_archived_so_that_a_transaction_fits_the_commit_limit
 
 @pytest.mark.parametrize("step", range(3))
 @pytest.mark.parametrize("error", [CommitFailed(), CommitUnknown()], ids=["failed", "unknown"])
-async def test_failure_while_receipts_are_archived_loses_none(actor_cluster, step, error):
+async def test_store_failure_while_idempotency_keys_are_archived_loses_no_key(actor_cluster, step, error):
     store = ScriptedStore()
     cluster = await with_many_keys(actor_cluster, store, 6)
     store.script = [super(ScriptedStore, store).commit] * step + [error]

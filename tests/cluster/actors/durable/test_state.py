@@ -37,7 +37,7 @@ async def test_state_survives_a_crash_and_a_failed_turn_changes_nothing(actor_cl
     assert str(await cluster.actor(Wallet, "ann").balance()) == "1.10"
 
 
-async def test_turn_without_changes_writes_nothing_and_reads_nothing_after_a_write(actor_cluster, store):
+async def test_actor_call_that_changes_no_state_neither_writes_nor_reloads_it(actor_cluster, store):
     ann = (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann")
     await ann.balance()
     assert store.commits == []
@@ -52,7 +52,7 @@ async def test_turn_without_changes_writes_nothing_and_reads_nothing_after_a_wri
     ("error", "raised"),
     [(CommitFailed("disk full"), SaveFailed), (CommitUnknown(), SaveInDoubt), (KeyError(), SaveInDoubt)],
 )
-async def test_failed_save_is_reported_and_deactivates(virtual_time, error, raised):
+async def test_failed_state_write_fails_the_call_and_deactivates_the_actor(virtual_time, error, raised):
     async with nodes() as both:
         ann = both.client.actor(Wallet, "ann")
         await ann.deposit(Decimal(1))
@@ -63,7 +63,7 @@ async def test_failed_save_is_reported_and_deactivates(virtual_time, error, rais
         assert await ann.balance() == 1
 
 
-async def test_save_that_lands_after_the_next_activation_has_loaded_is_seen(actor_cluster, store):
+async def test_reactivated_actor_sees_a_delayed_state_write_of_its_previous_activation(actor_cluster, store):
     ann = (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann")
     store.script = [CommitUnknown()]
     with pytest.raises(SaveInDoubt):
@@ -73,7 +73,7 @@ async def test_save_that_lands_after_the_next_activation_has_loaded_is_seen(acto
     assert (await ann.balance(), await ann.peek()) == (2, 2)
 
 
-async def test_save_that_lands_during_a_turn_is_not_overwritten(actor_cluster, store):
+async def test_delayed_state_write_that_commits_during_a_later_actor_call_is_not_overwritten(actor_cluster, store):
     async def overtaken(writes):
         store.apply(store.commits[0])
         return store.apply(writes)
@@ -85,7 +85,7 @@ async def test_save_that_lands_during_a_turn_is_not_overwritten(actor_cluster, s
     assert await ann.deposit(Decimal(5)) == 7
 
 
-async def test_deleted_state_is_not_resurrected_by_a_late_save(actor_cluster, store):
+async def test_deleted_actor_state_is_not_resurrected_by_a_delayed_write(actor_cluster, store):
     ann = (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann")
     await ann.deposit(Decimal(2))
     await ann.close()
@@ -144,7 +144,7 @@ class Renamed(Wallet):
         return {"cents": data["total"] * 100} if version == 1 else {"balance": data["cents"] // 100}
 
 
-async def test_upgrade_runs_step_by_step_and_is_saved_with_the_next_change(actor_cluster, store):
+async def test_actor_state_schema_migrations_run_in_order_and_are_saved_with_the_next_change(actor_cluster, store):
     store.put("Renamed/ann", {"format": 1, "schema": 1, "state": {"total": 4}})
     ann = (await actor_cluster(Renamed, store=store)).actor(Renamed, "ann")
     assert (await ann.balance(), store.commits) == (4, [])
@@ -188,14 +188,14 @@ async def test_state_changes_in_activation_and_deactivation_hooks_are_saved(acto
     ("method", "reason"),
     [("spoil", "state.balance: expected Decimal, got float"), ("mislabel", "result: expected int"), ("bloat", "limit")],
 )
-async def test_invalid_state_or_result_is_not_saved(actor_cluster, method, reason):
+async def test_actor_call_with_invalid_state_or_result_fails_and_saves_nothing(actor_cluster, method, reason):
     one = (await actor_cluster(Careless)).actor(Careless)
     with pytest.raises(InvocationFailed, match=f"nothing was saved.*{reason}"):
         await getattr(one, method)()
     assert (await one.balance(), (await one.notes())[1:]) == (0, ["up"])
 
 
-async def test_turn_cancelled_by_max_turn_changes_nothing(actor_cluster):
+async def test_actor_turn_cancelled_by_its_time_limit_changes_nothing(actor_cluster):
     ann = (await actor_cluster(Wallet, settings=ActorSettings(max_turn=1))).actor(Wallet, "ann")
     with pytest.raises(InvocationFailed, match="max_turn"):
         await ann.deposit(Decimal(1), 5)
@@ -208,7 +208,7 @@ class Named(Actor[NodeIdProto]):
         return previous
 
 
-async def test_state_may_be_a_protobuf_message(actor_cluster):
+async def test_actor_state_may_be_a_protobuf_message(actor_cluster):
     cluster = await actor_cluster(Named)
     await cluster.actor(Named).rename(NodeIdProto(key="a"))
     await cluster.restart()
@@ -238,12 +238,12 @@ async def test_durable_actor_needs_a_node_with_a_store():
         await node.open()
 
 
-def test_state_is_unavailable_outside_a_turn():
+def test_actor_state_is_unavailable_outside_a_turn():
     with pytest.raises(ConfigurationError, match="only during its own turns"):
         _ = Wallet().state
 
 
-def test_state_type_is_found_through_generic_bases():
+def test_actor_state_type_is_found_through_generic_bases():
     T = TypeVar("T")
 
     class Base(Actor[T], Generic[T]): ...
@@ -255,7 +255,7 @@ def test_state_type_is_found_through_generic_bases():
     assert [is_durable(one) for one in (Concrete, Renamed, Bare, Purse)] == [True, True, False, False]
 
 
-def test_store_ids_are_distinct_printable_and_reversible():
+def test_actor_storage_keys_are_distinct_printable_and_reversible():
     keys = [None, "", "5", 5, Int32Key(5), -5, "#5", "a/b c\0é%20"]
     references = [AddressableReference("A/b", key_of(key)) for key in keys]
     ids = [id_of(one) for one in references]
@@ -278,7 +278,7 @@ class Guarded(Actor[Limited]):
         return self.state.amount
 
 
-async def test_state_that_its_own_constructor_rejects_is_not_saved(actor_cluster):
+async def test_actor_state_that_its_own_constructor_rejects_is_not_saved(actor_cluster):
     cluster = await actor_cluster(Guarded)
     await cluster.actor(Guarded).add(1)
     with pytest.raises(InvocationFailed, match=r"nothing was saved.*Limited\(\) raised ValueError"):

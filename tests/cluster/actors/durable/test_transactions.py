@@ -61,7 +61,7 @@ async def balances(cluster, names=("ann", "bob")):
     return [await cluster.actor(Wallet, name).balance() for name in names]
 
 
-async def test_transfer_is_one_commit_and_is_visible_when_acknowledged(funded, store):
+async def test_multi_actor_transaction_is_one_store_commit_and_is_visible_when_acknowledged(funded, store):
     cluster = await funded()
     started = anyio.current_time()
     await cluster.actor(Wallet, "ann").pay(["bob", "bob", "cy"], ONE)
@@ -111,7 +111,7 @@ async def test_opposite_transfers_all_succeed_and_readers_see_a_constant_total(f
     assert await balances(cluster) == [6, 14]
 
 
-async def test_transaction_and_plain_turn_that_wait_for_each_other_both_finish(funded):
+async def test_transaction_and_ordinary_actor_call_that_wait_for_each_other_both_finish(funded):
     cluster = await funded()
     async with anyio.create_task_group() as group:
         group.start_soon(cluster.actor(Wallet, "ann").pay, ["cy", "bob"], ONE, 0.1)
@@ -137,7 +137,9 @@ async def test_transaction_that_outlasts_its_lock_is_retried(funded, payees):
 
 
 @pytest.mark.parametrize(("error", "raised"), [(CommitFailed(), SaveFailed), (CommitUnknown(), SaveInDoubt)])
-async def test_failed_commit_is_reported_and_a_late_one_applies_as_a_whole(funded, store, error, raised):
+async def test_actor_transaction_reports_a_failed_commit_and_a_delayed_commit_applies_atomically(
+    funded, store, error, raised
+):
     cluster = await funded()
     store.script = [error]
     with pytest.raises(raised):
@@ -158,7 +160,7 @@ async def test_transaction_that_calls_its_own_actor_is_rejected_as_reentrant(fun
         await (await funded()).actor(Wallet, "ann").pay(["ann"], ONE)
 
 
-async def test_client_cannot_act_as_the_root_of_a_transaction(virtual_time):
+async def test_non_member_client_cannot_coordinate_an_actor_transaction(virtual_time):
     reference = AddressableReference("Wallet", key_of("ann"))
     async with nodes() as both:
         with pytest.raises(OrbitTimeout, match="only a node of the cluster"):
@@ -179,7 +181,7 @@ async def test_peer_that_joins_after_connecting_may_run_transactions(virtual_tim
         assert "Wallet/ann" in await both.client.invoke(call, timeout=1)
 
 
-async def test_runtime_methods_bypass_authorize_only_when_a_node_calls_them(virtual_time):
+async def test_internal_actor_methods_bypass_authorization_only_when_a_cluster_node_calls_them(virtual_time):
     reference = AddressableReference("Wallet", key_of("ann"))
     remind, release = Invocation(reference, REMIND, "[]"), DurableInvocation(reference, RELEASE, "[]", header="[]")
     security = ClusterSecurity(identify=lambda peer: both.client.node_id, authorize=lambda what: "denied")
@@ -218,7 +220,7 @@ class Ringer(Actor):
 
 
 @pytest.mark.parametrize("pay", [False, True])
-async def test_participant_without_state_starts_its_timer_only_on_commit(actor_cluster, store, pay):
+async def test_timer_set_on_a_stateless_actor_in_a_transaction_starts_only_on_commit(actor_cluster, store, pay):
     cluster = await actor_cluster(Wallet, Bell, Ringer, store=store)
     with pytest.raises(InvocationFailed):
         await cluster.actor(Ringer).ring(pay, fail=True)
@@ -290,7 +292,7 @@ async def test_transactional_method_is_atomic_when_its_own_actor_calls_it(payers
 
 
 @pytest.mark.parametrize("method", ["leave_task", "leave_task_atomically"])
-async def test_task_that_outlives_a_failed_turn_does_not_apply_its_call_twice(payers, monkeypatch, method):
+async def test_call_from_a_background_task_of_a_failed_actor_method_applies_once_on_retry(payers, monkeypatch, method):
     call = getattr(payers.actor(Payer, "ann", idempotency_key="k"), method)
     async with anyio.create_task_group() as tasks:
         monkeypatch.setattr(Payer, "tasks", tasks)

@@ -68,7 +68,7 @@ CASES = [
 ]
 
 
-def test_values_round_trip_through_their_documented_json():
+def test_actor_state_values_round_trip_through_their_documented_json():
     for annotation, value, written in CASES:
         converter = Converters().of(annotation)
         assert converter.encode(value) == written
@@ -93,7 +93,7 @@ def test_invalid_json_values_are_rejected_with_their_path():
             Converters().of(annotation).decode(given)
 
 
-def test_encoder_rejects_values_that_would_not_round_trip():
+def test_actor_state_encoder_rejects_values_that_would_not_round_trip():
     for annotation, value in [
         (str | Decimal, Decimal(1)),
         (float, float("nan")),
@@ -106,7 +106,7 @@ def test_encoder_rejects_values_that_would_not_round_trip():
             Converters().of(annotation).encode(value)
 
 
-def test_unsupported_annotations_are_rejected():
+def test_actor_state_serializer_rejects_unsupported_type_annotations():
     for annotation in (complex, deque[int], list[Converters]):
         with pytest.raises(ConfigurationError, match="cannot be converted"):
             Converters().of(annotation)
@@ -114,7 +114,7 @@ def test_unsupported_annotations_are_rejected():
 
 @pytest.mark.slow
 @pytest.mark.once
-def test_messages_of_googles_runtime_round_trip():
+def test_actor_state_serializer_round_trips_google_protobuf_messages():
     from google.protobuf.type_pb2 import Field
 
     converter = Converters().of(Field)
@@ -158,7 +158,7 @@ def result_of(convert, value, active):
 
 
 @pytest.mark.parametrize("stored", [False, True])
-def test_compiled_converter_agrees_with_the_general_one(stored):
+def test_compiled_and_generic_actor_state_serializers_give_the_same_results(stored):
     """With a visitor, the general converter is used."""
     converter, random, results = Converters(stored=stored).of(Mixed), Random(1), set()
     parts = [Decimal(1), "1", "NaN", 1, 0.5, True, None, [], Tree(1), Tree(1, [Tree("2")]), Pair(b"", 1), ["", 1]]

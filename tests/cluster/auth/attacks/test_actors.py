@@ -128,7 +128,7 @@ async def test_actor_service_reports_itself_exposed_only_without_security():
     ids=["rerouted", "declined", "both"],
 )
 @pytest.mark.parametrize("source", [None, "nobody", "n2", "n1"])
-async def test_forged_reroute_cannot_activate_an_actor_twice(secured, source, claim):
+async def test_client_that_forges_a_forwarded_call_cannot_activate_an_actor_twice(secured, source, claim):
     async with cluster("n1", "n2", security=security(secured)) as ([first, second], wires):
         [key] = owned_by(second)
         assert await first.ref("Ledger", key).invoke("add", 1) == 1
@@ -170,7 +170,7 @@ async def test_non_member_client_can_invoke_local_remote_and_routed_actors(secur
 
 
 @SECURED
-async def test_client_cannot_withdraw_invocations_of_another_stream(secured):
+async def test_client_cannot_cancel_actor_calls_of_another_stream(secured):
     async with cluster("n1", "c1", security=security(secured)) as ([node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
         values = []
@@ -191,7 +191,7 @@ async def test_client_cannot_withdraw_invocations_of_another_stream(secured):
 
 @pytest.mark.slow
 @SECURED
-async def test_route_with_30000_hops_is_rejected_cheaply(secured):
+async def test_actor_message_route_with_30000_hops_is_rejected_cheaply(secured):
     hops = MessageTargetProtoRoutedUnicast(target=[node_id(f"n{number}") for number in range(30_000)])
     question = invocation(1, "a", target=MessageTargetProto(routed_unicast_target=hops))
     async with cluster("n1", security=security(secured)) as ([node], wires), outsider(wires, node) as stub:

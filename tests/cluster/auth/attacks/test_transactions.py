@@ -154,7 +154,7 @@ async def test_outsider_cannot_lock_an_actor_by_flooding_prepares(secure):
         assert cluster.nodes["b"].participants.doubtful == []
 
 
-async def test_outsider_cannot_advance_a_participants_pruning_horizon(secure):
+async def test_non_member_cannot_make_a_2pc_participant_treat_future_transactions_as_pruned(secure):
     async with attacked(secure, participant_config=ParticipantConfig(remembered=1)) as (cluster, stub):
         await transfer(cluster.nodes["a"], account("b"), account("c"), 1)
         log = cluster.nodes["a"].coordinator._core.log_id
@@ -256,7 +256,7 @@ async def asked(stub, *frames):
 
 
 @pytest.mark.parametrize("name", NAMES)
-async def test_outsider_cannot_prepare_or_commit_through_the_exchange_stream(secure, name):
+async def test_outsider_cannot_prepare_or_commit_through_the_2pc_message_stream(secure, name):
     async with attacked(secure) as (cluster, stub):
         stub = TransactionExchangeStub(stub.channel)
         requests = [
@@ -279,7 +279,7 @@ async def test_outsider_cannot_prepare_or_commit_through_the_exchange_stream(sec
         assert (cluster.balance("b"), cluster.nodes["b"].participants.in_doubt) == (100, 0)
 
 
-async def test_exchange_stream_rejects_a_changed_sender_and_oversized_frames():
+async def test_2pc_message_stream_rejects_a_changed_sender_and_oversized_frames():
     async with attacked(None) as (_, stub):
         stub = TransactionExchangeStub(stub.channel)
         greeting = ExchangeRequestsProto(sender_node_id="a")
@@ -294,7 +294,7 @@ async def test_exchange_stream_rejects_a_changed_sender_and_oversized_frames():
 
 
 @pytest.mark.slow
-async def test_exchange_stream_applies_backpressure_when_responses_are_not_read():
+async def test_2pc_message_stream_applies_backpressure_when_responses_are_not_read():
     frame, sent = ExchangeRequestsProto(sender_node_id="a", commits=range(300)), 0
     async with attacked(None) as (_, stub):
         async with TransactionExchangeStub(stub.channel).exchange() as stream, anyio.create_task_group() as tasks:
@@ -316,7 +316,7 @@ async def test_exchange_stream_applies_backpressure_when_responses_are_not_read(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["CPU", "memory"])
-async def test_flood_of_unverifiable_prepares_on_a_stream_is_shed_cheaply(what):
+async def test_flood_of_2pc_prepares_naming_a_down_coordinator_is_rejected_cheaply(what):
     async with attacked(None) as (cluster, stub):
         stub = TransactionExchangeStub(stub.channel)
         await cluster.stop("c")
@@ -347,7 +347,7 @@ async def test_flood_of_unverifiable_prepares_on_a_stream_is_shed_cheaply(what):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["CPU", "memory"])
-async def test_invented_coordinator_names_leave_no_state_on_the_participant(secure, what):
+async def test_forged_2pc_coordinator_names_leave_no_state_on_the_participant(secure, what):
     async with attacked(secure) as (cluster, stub):
         node = cluster.nodes["b"]
 

@@ -151,7 +151,7 @@ async def test_load_recorded_by_handler_is_sent_in_trailers_with_server_metrics(
         assert report.rps_fractional == (2 if interceptors else 0)
 
 
-def test_rate_averages_the_last_ten_seconds_and_decays_to_zero():
+def test_load_report_request_rate_averages_the_last_ten_seconds_and_decays_to_zero():
     rate = Rate()
     assert rate.per_second(0.0) == 0
     for number in range(1_000):

@@ -105,7 +105,7 @@ def test_reported_weight_is_qps_over_utilization_with_error_penalty():
         assert weight.now(0.0, settings) == 200, "a report that says nothing is ignored"
 
 
-def test_reported_weight_applies_only_between_blackout_and_expiry():
+def test_backend_weight_from_load_reports_applies_only_between_blackout_and_expiry():
     settings, weight = WeightedRoundRobin(), ReportedWeight()
     report = {"utilization": 0.5, "qps": 50, "eps": 0, "penalty": 1.0}
     assert weight.now(0.0, settings) == 0

@@ -320,7 +320,7 @@ async def test_withdrawing_one_of_10000_queued_calls_takes_under_20_microseconds
         assert within(each, 20)
 
 
-async def test_many_outliers_are_ejected_fast():
+async def test_outlier_detection_sweeps_10000_backends_within_a_second():
     """A sweep over 10,000 servers of which half are bad looks at each a few times."""
     async with simulated(OutlierDetection(success_rate=None, failure_percentage=FailurePercentage()), MANY) as balancer:
         for number, backend in enumerate(balancer.backends):

@@ -104,7 +104,7 @@ async def test_health_watch_failing_on_send_closes_its_generator(service, stub, 
     assert [watch.ag_frame for watch in watches] == [None]
 
 
-async def test_a_slow_watcher_sees_the_latest_only():
+async def test_slow_health_watcher_sees_only_the_latest_status():
     """Changes that are over before the watcher looks are not kept."""
     registry = HealthRegistry()
     watch = registry.watch(OVERALL)
@@ -143,7 +143,7 @@ async def test_health_list_returns_all_services_and_fails_above_100(served):
     assert caught.value.status is Status.RESOURCE_EXHAUSTED
 
 
-async def test_set_serving_status_sets_overall_and_orbit_service():
+async def test_set_serving_status_updates_both_overall_and_orbit_service_health():
     service = OrbitHealthService()
     await service.set_serving_status(ServingStatus.NOT_SERVING)
     assert dict(service.registry.statuses) == {"": ServingStatus.NOT_SERVING, "orbit": ServingStatus.NOT_SERVING}

@@ -43,7 +43,7 @@ def _of_enum(enum, scope):
 
 
 @pytest.mark.parametrize("files", [ETCD, SHARED, (DESCRIPTOR,)], ids=["etcd", "shared", "descriptor"])
-def test_every_symbol_leads_to_its_file(files):
+def test_reflection_maps_every_symbol_to_its_defining_proto_file(files):
     """Messages, fields, oneofs, enums, values, services, methods and extensions are found, and nothing else."""
     pool = DescriptorPool()
     index = FileIndex(files)
@@ -76,7 +76,7 @@ def test_reflection_index_returns_a_file_then_its_unsent_imports():
     assert index.with_imports("a", set()) == [a, b, c, d]
 
 
-def test_diamond_imports_are_traversed_once():
+def test_reflection_traverses_diamond_proto_imports_once():
     """A ladder in which the number of paths doubles with each step is walked once."""
     files = [_file(f"{number}{side}", f"{number + 1}l", f"{number + 1}r") for number in range(40) for side in "lr"]
     index = FileIndex([_file("top", "0l", "0r"), *files])
