@@ -12,6 +12,7 @@ import anyio
 from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecycle
 from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup
 
-    from orbit_net._cluster.actors.actor_stats import InvocationReport
     from orbit_net._cluster.actors.actor_type import ActorType
     from orbit_net._cluster.actors.mailbox import Turn
     from orbit_net._cluster.actors.runner import Runner
@@ -242,8 +242,6 @@ class Activation:
     def _emit_lifecycle(self, *, begins: bool) -> None:
         """Report the activation or deactivation to observers."""
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_stats import emit_lifecycle  # noqa: PLC0415 - few observe
-
             self._reported = begins
             emit_lifecycle(self.reference, begins=begins)
 
@@ -485,6 +483,4 @@ def _report(turn: Turn) -> InvocationReport | None:
     """Report the start of a turn to observers, if there are any."""
     if observed.actors is None:
         return None
-    from orbit_net._cluster.actors.actor_stats import InvocationReport  # noqa: PLC0415 - few observe
-
     return InvocationReport(observed.actors, "server", turn.invocation)

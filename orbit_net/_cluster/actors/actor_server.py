@@ -16,6 +16,7 @@ from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._cluster.actors.activation import Activation, Phase
+from orbit_net._cluster.actors.actor_stats import emit_rejection
 from orbit_net._cluster.actors.actor_type import ActorType, is_typed, name_of
 from orbit_net._cluster.actors.chain import comes_back, free
 from orbit_net._cluster.actors.failure import refusal
@@ -407,6 +408,4 @@ async def _nothing(reference: AddressableReference) -> None:
 def _refuse(invocation: Invocation, reply_to: ReplyTo, answer: Failure | InvocationFailure) -> None:
     reply_to.answer(answer)
     if observed.actors is not None:
-        from orbit_net._cluster.actors.actor_stats import emit_rejection  # noqa: PLC0415 - loaded only when observed
-
         emit_rejection(invocation, answer)

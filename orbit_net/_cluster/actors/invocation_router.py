@@ -11,6 +11,7 @@ import anyio
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.actor_stats import emit_reroute, searched
 from orbit_net._cluster.actors.chain import chain_of
 from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.link import Link
@@ -154,8 +155,6 @@ class InvocationRouter:
                 "forwarding an invocation of %s to %s", reference, owner, extra={"actor": str(reference), **extra}
             )
             if observed.actors is not None:
-                from orbit_net._cluster.actors.actor_stats import emit_reroute  # noqa: PLC0415 - loaded only when observed
-
                 emit_reroute(invocation, self._node_id, owner)
             # A local caller's chain must travel with the invocation, as for any remote call.
             caller = reply_to.caller if isinstance(reply_to, AwaitedInvocation) else None
@@ -175,8 +174,6 @@ class InvocationRouter:
                 if observed.directory is None:
                     owner, claim = await search()
                 else:
-                    from orbit_net._cluster.actors.actor_stats import searched  # noqa: PLC0415 - loaded only when observed
-
                     owner, claim = await searched(self.unresolved[reference].waiting[0][0], search)
         except (OrbitError, TimeoutError) as error:
             reason = str(error) or "the directory lookup timed out; check that a majority of its nodes is running"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.actor_stats import emit_retry
 from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
 from orbit_net._cluster.actors.failure import error_of
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, oversize
@@ -158,8 +159,6 @@ class Invoker:
     async def _pause(self, invocation: Invocation, attempts: int, until: float, reason: OrbitError) -> None:
         """Back off before a retry, at most until the deadline."""
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_stats import emit_retry  # noqa: PLC0415 - loaded only when observed
-
             emit_retry(invocation, attempts, reason)
         delay = min(self.settings.backoff.delay(attempts, self._random), until - anyio.current_time())
         wakeup = anyio.Event()

@@ -13,6 +13,7 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.actors.actor_server import ActorServer
+from orbit_net._cluster.actors.actor_stats import reported
 from orbit_net._cluster.actors.actor_type import Marks, is_typed, marks_of, name_of
 from orbit_net._cluster.actors.announcement import Inquiry, announce
 from orbit_net._cluster.actors.chain import free
@@ -392,8 +393,6 @@ class ActorNode(Openable):
         """
         given = None if timeout is None else timeout_of(timeout)
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_stats import reported  # noqa: PLC0415 - loaded only when observed
-
             ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
             return await reported(invocation, ask)
         return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))

@@ -15,6 +15,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.activation import Phase
+from orbit_net._cluster.actors.actor_stats import emit_reminder
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import decisions, repair_turns
 from orbit_net._cluster.actors.durable.conversion import Mismatch
@@ -468,8 +469,6 @@ class DurableRunner:
         failure = await self._fire(context, reminder)
         seconds = max(self.host.now() - now, 0) / 1_000
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_stats import emit_reminder  # noqa: PLC0415 - few observe
-
             late = max(now - reminder.due, 0) / 1_000
             emit_reminder(self.reference, name, reminder.method, late, seconds, failed=failure is not None)
         if failure is not None:

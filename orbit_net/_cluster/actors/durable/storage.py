@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.actor_stats import emit_save
 from orbit_net._cluster.actors.durable.archive import archive_of, fitted, state_size, with_archive
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.document import ARCHIVED, Snapshot, parse_record, read_document
@@ -235,8 +236,6 @@ class Storage:
             return self._failed(f"the state may or may not have been saved: {_text(error)}", SAVE_IN_DOUBT)
         finally:
             if observed.actors is not None:
-                from orbit_net._cluster.actors.actor_stats import emit_save  # noqa: PLC0415 - few observe
-
                 emit_save(self._reference, len(writes), self._host.timers.now() - started, outcome)
         if document is None:
             self.trusted = trusted
