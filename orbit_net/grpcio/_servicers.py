@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from grpclib.const import Cardinality, Handler
 from grpclib.exceptions import GRPCError
 
+from orbit_net._rpc.codec.foreign import google_class
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.server.descriptors import files_of_pool, service_names
 from orbit_net._rpc.server.threads import HandlerThread
@@ -68,6 +69,19 @@ class BaseServicers:
     def __mapping__(self) -> dict[str, Handler]:
         """Return a handler for each method that has been added so far."""
         return dict.fromkeys(self._table.known, self._handler)
+
+    def __typed_handler__(self, path: str) -> Handler | None:
+        """Return a method's handler for web clients, whose protocols depend on its cardinality and message classes."""
+        if (known := self._table.known.get(path)) is None:
+            return None
+        request = reply = bytes
+        with suppress(KeyError):  # without a descriptor the method has no JSON form
+            pool = sys.modules["google.protobuf.descriptor_pool"].Default()
+            method = pool.FindMethodByName(path[1:].replace("/", "."))
+            request, reply = google_class(method.input_type.full_name), google_class(method.output_type.full_name)
+        streams = bool(known.request_streaming), bool(known.response_streaming)
+        cardinality = next(each for each in Cardinality if each.value == streams)
+        return Handler(self._serve, cardinality, request, reply)
 
     def __descriptors__(self) -> tuple[bytes, ...]:
         """Return the files of the services, for reflection, from google.protobuf's default pool."""

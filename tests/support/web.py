@@ -3,11 +3,14 @@
 import json
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
 
 import anyio
 import h11
 from grpclib.const import Cardinality, Handler
 
+from orbit_net.compiler import load_protos
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Text
 from orbit_net.server import AsgiApplication, Server, Service, current_call
 from orbit_net.testing import memory_pair
@@ -57,6 +60,48 @@ class Notes(Service):
         methods = [{"name": name, "options": {"idempotency_level": level}} for name, level in levels.items()]
         service = {"name": "Notes", "method": [*methods, {"name": "Write"}]}
         return (FileDescriptorProto(name="notes.proto", package="test", service=[service]).SerializeToString(),)
+
+
+@cache
+def files_protos():
+    proto = Path(__file__).parents[1] / "rpc/server/web/files.proto"
+    return load_protos(proto, proto.parent)
+
+
+def files(hook=lambda call: None):
+    """Return the service of files.proto. ``hook(call)`` runs first. A stream of notes ends as its text tells it to."""
+    protos = files_protos()
+
+    class Files(protos.files.services.FilesBase):
+        async def get(self, request):
+            hook(current_call())
+            request.labels = dict(current_call().http.cookies)
+            return request
+
+        async def watch(self, request):
+            await anyio.sleep(request.byte_count)
+            yield request
+            hook(current_call())
+            if request.text == "forever":
+                await anyio.sleep_forever()
+
+        async def mirror(self, request):
+            return request
+
+        async def download(self, request):
+            hook(current_call())
+            for at in range(0, request.byte_count, 65_536):
+                yield protos.google.api.HttpBody("image/png", bytes(min(65_536, request.byte_count - at)))
+            if request.text == "fail":
+                current_call().abort(15)
+
+        async def upload(self, requests):
+            size = 0
+            async for piece in requests:
+                size += len(piece.file.data)
+            return protos.files.Note(text=f"{piece.name} {piece.file.content_type}", byte_count=size)
+
+    return Files()
 
 
 @dataclass

@@ -7,7 +7,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
-from orbit_net.errors import DecodeError, EncodeError
+from orbit_net.errors import EncodeError
 
 
 def foreign_name(cls: Any) -> str | None:
@@ -29,22 +29,12 @@ def google_class(name: str) -> Any:
     return import_module("google.protobuf.message_factory").GetMessageClass(descriptor)
 
 
-def foreign_to_dict(message: Any) -> Any:
+def foreign_to_dict(message: Any, *, defaults: bool = False, proto_names: bool = False) -> Any:
     """Return a message's ProtoJSON as Python values. Raises :class:`EncodeError`."""
     try:
         if hasattr(message, "DESCRIPTOR"):
-            return import_module("google.protobuf.json_format").MessageToDict(message)
-        return json.loads(message.to_json())
+            # By position: protobuf 5 has renamed the second parameter.
+            return import_module("google.protobuf.json_format").MessageToDict(message, defaults, proto_names)
+        return json.loads(message.to_json(always_emit_implicit=defaults, use_proto_field_name=proto_names))
     except Exception as error:
         raise EncodeError(f"{type(message).__name__} cannot be encoded as JSON: {error}") from error
-
-
-def foreign_from_dict(cls: Any, value: Any, depth: int, *, ignore_unknown: bool) -> Any:
-    """Return the message for parsed ProtoJSON. Raises :class:`DecodeError`."""
-    try:
-        if hasattr(cls, "DESCRIPTOR"):
-            parse = import_module("google.protobuf.json_format").ParseDict
-            return parse(value, cls(), ignore_unknown_fields=ignore_unknown, max_recursion_depth=depth)
-        return cls.from_json(json.dumps(value), ignore_unknown_fields=ignore_unknown)
-    except Exception as error:
-        raise DecodeError(f"{cls.__name__}: {error}") from error

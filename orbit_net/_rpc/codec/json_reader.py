@@ -19,8 +19,9 @@ from orbit_net._rpc.codec.compilation import compile_function, encoder_of, varia
 from orbit_net._rpc.codec.decoder import default_of, is_plain
 from orbit_net._rpc.codec.failures import JsonSyntaxError, ParseError, UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
-from orbit_net._rpc.codec.foreign import foreign_from_dict, foreign_name
+from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.functions import DEPTH
+from orbit_net._rpc.codec.json_foreign import is_special, read_foreign
 from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
 from orbit_net._rpc.codec.oneofs import assignment
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
@@ -61,9 +62,9 @@ def from_json(cls: Any, text: str | bytes, *, ignore_unknown: bool = False) -> A
     return _read(cls, load_json(cls, text), _LENIENT if ignore_unknown else _STRICT)
 
 
-def from_loaded(cls: Any, value: Any) -> Any:
+def from_loaded(cls: Any, value: Any, *, foreign: bool = False) -> Any:
     """Return the message of a value from :func:`load_json`, ignoring unknown fields. Raises :class:`DecodeError`."""
-    return _read(cls, value, _LENIENT)
+    return _read(cls, value, _LENIENT, foreign=foreign)
 
 
 def load_json(cls: Any, text: str | bytes) -> Any:
@@ -75,7 +76,8 @@ def load_json(cls: Any, text: str | bytes) -> Any:
     except json.JSONDecodeError as error:
         raise JsonSyntaxError(f"{cls.__name__}: invalid JSON: {error.msg}", error.doc, error.pos) from None
     except ValueError as error:
-        raise ParseError(f"{cls.__name__}: invalid JSON: {error}") from None
+        reason = "a number has too many digits" if str(error).startswith("Exceeds the limit") else error
+        raise ParseError(f"{cls.__name__}: invalid JSON: {reason}") from None
     except RecursionError:
         raise ParseError(f"cannot parse {cls.__name__}: the input is nested too deeply") from None
 
@@ -101,8 +103,10 @@ _SIGNED_DECODER: Final = json.JSONDecoder(
 """Slower, for the rare text with ``-0``: C++ and Go write a negative zero so, and an int has no sign for it."""
 
 
-def _read(cls: Any, value: Any, options: _Options) -> Any:
+def _read(cls: Any, value: Any, options: _Options, *, foreign: bool = False) -> Any:
     try:
+        if foreign:
+            return read_foreign(cls, value, DEPTH, ignore_unknown=options.ignore_unknown)
         return _reader_of(cls, options)(value, DEPTH)
     except Invalid as error:
         raise error.error(f"{cls.__name__}{error.path}: {error}") from None
@@ -359,17 +363,17 @@ def _read_any(cls: Any, options: _Options, found: Any, depth: int) -> Any:
         packed = find_type(cls, url)
     except UnknownTypeError as error:
         raise Invalid(error.args[0], UnknownTypeError) from None
-    if foreign_name(packed):
-        try:
-            inside = foreign_from_dict(packed, rest, depth - 1, ignore_unknown=options.ignore_unknown)
-            return cls(url, MessageCodec().encode(inside, packed))
-        except CodecError as error:
-            raise Invalid(error.args[0]) from None
     value: Any = rest
-    if well_known(packed) in SPECIAL:
+    if well_known(packed) in SPECIAL or is_special(packed):
         if "value" not in rest or (len(rest) > 1 and not options.ignore_unknown):
             raise Invalid(f'an Any with a {packed.__name__} has the keys "@type" and "value"')
         value = rest["value"]
     elif well_known(packed) == "Empty" and rest == {"value": {}}:  # as Go writes it
         value = {}
+    if foreign_name(packed):
+        inside = read_foreign(packed, value, depth - 1, ignore_unknown=options.ignore_unknown)
+        try:
+            return cls(url, MessageCodec().encode(inside, packed))
+        except CodecError as error:
+            raise Invalid(error.args[0]) from None
     return cls(url, encoder_of(packed)(_reader_of(packed, options)(value, depth - 1)))

@@ -10,12 +10,13 @@ import math
 import re
 import struct
 from base64 import b64decode, b64encode
+from contextvars import ContextVar
 from datetime import datetime, timedelta
 from decimal import Decimal
 from operator import index
 from typing import Any, Final
 
-from orbit_net._rpc.codec.failures import ParseError
+from orbit_net._rpc.codec.failures import ElementLimitError, ParseError
 from orbit_net._rpc.codec.fields import LARGEST_FLOAT, RANGES, camel_case
 from orbit_net._rpc.codec.runtime import Broken, boolean, octets
 from orbit_net._rpc.codec.times import InvalidTime, duration_value, timestamp_parts, timestamp_value
@@ -25,6 +26,11 @@ _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))
 _DURATION: Final = re.compile(r"(-?)(\d{1,20})(?:\.(\d{1,9}))?s", re.ASCII)
 _NOT_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _JSON_TYPES: Final = {dict: "an object", list: "an array", type(None): "null"}
+_MASK_ELEMENT: Final = 16
+"""Characters of a FieldMask that count as one more element: each is converted separately."""
+
+elements_left: Final[ContextVar[int | None]] = ContextVar("orbit_net_json_elements", default=None)
+"""What remains of the element limit of the message being read, for the fields that JSON packs into strings."""
 
 
 class Invalid(Exception):
@@ -46,6 +52,13 @@ def unexpected(expected: str, value: Any) -> Invalid:
 
 
 # --- reading ---------------------------------------------------------------------------------------
+
+
+def _spend(elements: int) -> None:
+    if (left := elements_left.get()) is not None:
+        if elements > left:
+            raise ElementLimitError("the JSON has too many elements, counting those in field masks and times")
+        elements_left.set(left - elements)
 
 
 def read_scalar(kind: str, python: bool, value: Any) -> Any:
@@ -130,6 +143,7 @@ def read_key(kind: str, key: Any) -> Any:
 
 def read_timestamp(value: Any) -> tuple[int, int]:
     """Return the seconds and nanos of an RFC 3339 string."""
+    _spend(1)
     found = _TIMESTAMP.fullmatch(value) if isinstance(value, str) else None
     if found is None:
         raise unexpected('an RFC 3339 time such as "2024-01-31T12:00:00Z"', value)
@@ -143,6 +157,7 @@ def read_timestamp(value: Any) -> tuple[int, int]:
 
 def read_duration(value: Any) -> tuple[int, int]:
     """Return the seconds and nanos of a string such as ``"-1.5s"``."""
+    _spend(1)
     found = _DURATION.fullmatch(value) if isinstance(value, str) else None
     if found is None:
         raise unexpected('a duration such as "1.5s"', value)
@@ -166,6 +181,7 @@ def read_field_mask(value: Any) -> list[str]:
     """Return the paths of a FieldMask."""
     if "_" in _read_string(value):
         raise unexpected("paths in lowerCamelCase", value)
+    _spend(1 + value.count(",") + len(value) // _MASK_ELEMENT)
     return list(filter(None, _snake_case(value).split(",")))
 
 

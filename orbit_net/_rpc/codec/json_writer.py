@@ -15,6 +15,7 @@ from orbit_net._rpc.codec.failures import ParseError, SerializeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
 from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
 from orbit_net._rpc.codec.functions import DEPTH, encode_error, parse
+from orbit_net._rpc.codec.json_foreign import is_special
 from orbit_net._rpc.codec.json_values import Invalid, write_key, write_scalar
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
 from orbit_net._rpc.codec.runtime import Broken, entries, expect, sequence
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
 class _Options(NamedTuple):
     casing: Casing
     defaults: bool
+    nulls: bool = True
+    """Whether ``defaults`` includes the unset fields that have presence."""
+    proto_names: bool = False
 
 
 def to_dict(message: Any, casing: Casing = Casing.CAMEL, *, defaults: bool = False) -> Any:
@@ -40,9 +44,9 @@ def to_dict(message: Any, casing: Casing = Casing.CAMEL, *, defaults: bool = Fal
     return _write(None, _Options(casing, defaults), message)
 
 
-def dict_writer(cls: Any) -> Callable[[Any], Any]:
-    """Return :func:`to_dict` with the default options for the instances of one class, without its lookups."""
-    options = _Options(Casing.CAMEL, defaults=False)
+def dict_writer(cls: Any, *, defaults: bool = False, proto_names: bool = False) -> Callable[[Any], Any]:
+    """Return :func:`to_dict` with ProtoJSON's options for the instances of one class, without its lookups."""
+    options = _Options(Casing.CAMEL, defaults, nulls=not defaults, proto_names=proto_names)
     return partial(_write, _writer_of(cls, options), options)
 
 
@@ -102,6 +106,8 @@ def _compile(cls: Any, options: _Options) -> Write:
 def _field(source: Source, field: Field, flag: str | None, options: _Options) -> None:
     is_camel = options.casing is Casing.CAMEL or field.json_name.startswith("[")
     target = f"out[{field.json_name if is_camel else options.casing(field.name).rstrip('_')!r}]"
+    if options.proto_names and not field.json_name.startswith("["):
+        target = f"out[{field.proto_name!r}]"
     write = source.constant(f"write_{field.number}", _whole(field, _item(field.kind, options)))
     general = (f"at = {'.' + field.name!r}", f"{target} = {write}(value, depth)")
     source.line(f"value = message.{field.name}")
@@ -123,7 +129,7 @@ def _field(source: Source, field: Field, flag: str | None, options: _Options) ->
                 source.lines(*general)
         if field.required:
             source.line("else: raise Broken")
-        elif options.defaults and not takes_null(field.kind):
+        elif options.defaults and options.nulls and not takes_null(field.kind):
             source.line(f"else: {target} = None")
         return
     with source.block(f"if {test}:"):
@@ -243,7 +249,9 @@ def _write_any(options: _Options, message: Any, depth: int) -> dict[str, Any]:
     try:
         cls = find_type(type(message), message.type_url)
         if foreign_name(cls):
-            return {"@type": message.type_url, **foreign_to_dict(MessageCodec().decode(message.value, cls))}
+            inside = MessageCodec().decode(message.value, cls)
+            fields = foreign_to_dict(inside, defaults=options.defaults, proto_names=options.proto_names)
+            return {"@type": message.type_url, **({"value": fields} if is_special(cls) else fields)}
         packed = parse(cls, message.value)
     except CodecError as error:
         raise Invalid(error.args[0]) from None

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import wholes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 
 @set_module("orbit_net.server")
@@ -33,6 +37,8 @@ class Admission:
     def __init__(self, limits: ConnectionLimits) -> None:
         self.open = 0
         self.refused = 0
+        self.is_proxy: Callable[[str], bool] = lambda _: False
+        """Whether an address is exempt from ``per_peer``."""
         self._limits = limits
         self._of_peer: Counter[str] = Counter()
         self._log_limiter = LogRateLimiter(OUTAGE)
@@ -42,7 +48,7 @@ class Admission:
         if self.open >= self._limits.total:
             return f"the limit of {self.open} connections is reached"
         if host is not None:
-            if self._of_peer[host] >= self._limits.per_peer:
+            if self._of_peer[host] >= self._limits.per_peer and not self.is_proxy(host):
                 return f"the limit of {self._of_peer[host]} connections from {host} is reached"
             self._of_peer[host] += 1
         self.open += 1

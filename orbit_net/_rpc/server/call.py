@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.request import Rejection, RequestHead
     from orbit_net._rpc.server.stream import CallStream, Corkable
     from orbit_net._rpc.server.threads import HandlerThread
+    from orbit_net._rpc.server.web.http_context import HttpContext
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.timers import Timer
 
@@ -117,6 +118,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     _arrival: Arrival | None = None
     _report: ServerReport | None = None
     _thread: HandlerThread | None = None
+    _http: HttpContext | None = None
     scope: CancelScope | None = None
     cancelled = False
     """Whether the client has cancelled or disconnected, or the deadline has expired."""
@@ -156,6 +158,15 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         """The metadata as the client sent it, with ``user-agent`` and ``grpc-`` keys such as ``grpc-trace-bin``."""
         assert self._stream.headers is not None
         return RawMetadata.received(self._stream.headers.fields)
+
+    @property
+    def http(self) -> HttpContext:
+        """The HTTP request's method, URL and cookies, and the status, headers and cookies of a web response."""
+        if self._http is None:
+            from orbit_net._rpc.server.web.http_context import HttpContext  # noqa: PLC0415 - few servers need it
+
+            self._http = HttpContext(self._stream)
+        return self._http
 
     @property
     def deadline(self) -> Deadline | None:
@@ -298,10 +309,13 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         try:
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
-            raise GRPCError(*decode_failure("the request message", error)) from error
+            raise self._unreadable(*decode_failure("the request message", error)) from error
         if self._hooks.sees_messages:
             message = await self._hooks.received(message)
         return message
+
+    def _unreadable(self, status: Status, message: str) -> GRPCError:
+        return GRPCError(self._context.malformed if status is Status.INTERNAL else status, message)
 
     def _decompress(self, data: bytes) -> bytes:
         """Decompress a message in the handler's task, so that the connection's reader is not held up."""
@@ -310,7 +324,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         try:
             message = decompress(data, self._head.encoding, settings.accept_compression, limit)
         except MessageError as error:
-            raise GRPCError(error.status, error.explain(limit, settings.receive_limit, client=False)) from None
+            raise self._unreadable(error.status, error.explain(limit, settings.receive_limit, client=False)) from None
         if self._report is not None:
             self._report.on_inflated(len(message))
         return message

@@ -6,6 +6,9 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net.status import Status
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
     from concurrent.futures import Executor
@@ -55,6 +58,20 @@ class _Bytes:
     decode = encode
 
 
+class _JsonAsBytes:
+    """Converts between a web client's JSON and the binary messages of a handler that serializes them itself."""
+
+    def __init__(self, json: AnyCodec) -> None:
+        self._json = json
+        self._binary = MessageCodec()
+
+    def encode(self, message: bytes, cls: Any) -> bytes:
+        return message if cls is bytes else self._json.encode(self._binary.decode(message, cls), cls)
+
+    def decode(self, data: bytes, cls: Any) -> bytes:
+        return data if cls is bytes else self._binary.encode(self._json.decode(data, cls), cls)
+
+
 @dataclass(frozen=True)
 class ServerContext:
     """State shared by all calls of one server.
@@ -72,9 +89,14 @@ class ServerContext:
     drain: DrainNotifier
     threads: ThreadPool
     router: Callable[[Any], Any] | None
+    malformed: Status = Status.INTERNAL
+    """The status for a request message that cannot be decompressed or decoded."""
+    is_json: bool = False
+    """Whether the codec is that of a web client's JSON."""
 
     @cached_property
     def raw(self) -> ServerContext:
         """The state for calls that use :meth:`ServerStream._use_bytes`."""
         settings = replace(self.settings, response_headers="first-reply")
-        return replace(self, codec=cast("AnyCodec", _Bytes()), settings=settings)
+        codec = _JsonAsBytes(self.codec) if self.is_json else _Bytes()
+        return replace(self, codec=cast("AnyCodec", codec), settings=settings, is_json=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import anyio
 import anyio.lowlevel
@@ -45,15 +45,26 @@ if TYPE_CHECKING:
 
 _SMALL: Final = 16_384
 """A body of up to this many bytes is received before the handler starts."""
+_IN_PATH: Final = "/:@!$&'()*+,;="
 _DISCONNECTED: Final = Failure(Status.CANCELLED, "the client closed the connection")
 
 
-def _request(scope: Message, root: str) -> Request:
+def _below_root(scope: Message, path: bytes) -> bytes:
+    """Return a raw path without the prefix at which the application is mounted, which the scope has decoded."""
+    root: str = scope.get("root_path", "")
+    # A proxy may have removed the outer application's part of the prefix.
+    for prefix in filter(None, (root, root.rstrip("/"), root.removeprefix(scope.get("app_root_path", "")))):
+        segments = path.split(b"/", prefix.count("/") + 1)
+        for count in range(1, len(segments) + 1):
+            if unquote(b"/".join(segments[:count])) == prefix:
+                return b"/" + b"/".join(segments[count:])
+    return path
+
+
+def _request(scope: Message) -> Request:
     # The raw path, because a decoded one could name another method than the one that a proxy has authorized.
-    path: bytes = (scope.get("raw_path") or quote(scope["path"]).encode()).partition(b"?")[0]
-    if path.startswith(f"{root}/".encode()):
-        path = path[len(root) :]
-    target = path + b"?" + scope.get("query_string", b"")
+    path: bytes = (scope.get("raw_path") or quote(scope["path"], _IN_PATH).encode()).partition(b"?")[0]
+    target = _below_root(scope, path) + b"?" + scope.get("query_string", b"")
     headers = [(name.lower(), value) for name, value in scope["headers"]]
     return Request(scope["method"].encode(), target, headers, len(target) + list_size(headers))
 
@@ -76,12 +87,14 @@ class AsgiExchange(BufferedExchange):
     """
 
     writer = _Uncorked()
+    adds_date = True
 
     def __init__(self, scope: Message, receive: Receive, send: Send, tasks: TaskOwner, counters: Counters) -> None:
         client = scope.get("client")
-        self.root = quote(scope.get("root_path", "").rstrip("/"))
+        self.root = quote(scope.get("root_path", "").rstrip("/"), _IN_PATH)
+        self._scheme: str = scope.get("scheme", "http")
         peer = Peer((str(client[0]), int(client[1])) if client else None)
-        super().__init__(_request(scope, self.root), peer, counters)
+        super().__init__(_request(scope), peer, counters)
         self.has_trailers = "http.response.trailers" in (scope.get("extensions") or ())
         self._receive = receive
         self._send = send
@@ -89,7 +102,11 @@ class AsgiExchange(BufferedExchange):
         self._out: list[Message] = []
         self._queued = 0
         self._helpers: list[anyio.CancelScope] = []
-        self._waiting = self._writing = self._sends_trailers = False
+        self._waiting = self._writing = self._sends_trailers = self._responded = False
+
+    @property
+    def scheme(self) -> str:
+        return self._scheme
 
     async def serve(self, call: ServerStream[Any, Any] | None) -> None:
         """Run the request's call, if it has one, and send the response."""
@@ -98,6 +115,11 @@ class AsgiExchange(BufferedExchange):
                 await self._run(call)
             while self._writing:
                 await self.changed.wait()
+            if not (self._responded or self._out):  # frameworks raise without a response, even if the client has gone
+                self._out = [
+                    {"type": "http.response.start", "status": 499, "headers": [], "trailers": False},
+                    {"type": "http.response.body", "body": b"", "more_body": False},
+                ]
             await self._flush()
         finally:
             for scope in self._helpers:
@@ -229,6 +251,7 @@ class AsgiExchange(BufferedExchange):
     async def _flush(self) -> None:
         while self._out:
             messages, self._out = self._out, []
+            self._responded = True
             try:
                 for message in messages:
                     await self._send(message)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.descriptor import MethodOptions
 from orbit_net._rpc.server.descriptors import described_files
 from orbit_net._rpc.server.web.bindings import bindings_of
+from orbit_net._rpc.server.web.http_body import is_upload
 from orbit_net._rpc.server.web.json_codec import dump_json, has_json
 from orbit_net._rpc.server.web.schema import ApiSchema, Method
 from orbit_net._rpc.server.web.settings import is_closed
@@ -81,7 +83,11 @@ class Catalog:
             self._add(self._services[self._described - 1])
 
     def _add(self, service: Any) -> None:
-        handlers = {path: each for path, each in service.__mapping__().items() if not is_closed(self._settings, path)}
+        handlers = {
+            path: typed(path, each)
+            for path, each in service.__mapping__().items()
+            if not is_closed(self._settings, path)
+        }
         if not handlers:
             return
         try:
@@ -95,11 +101,24 @@ class Catalog:
             if self._json and has_json(handler.request_type) and has_json(handler.reply_type)
         ]
         self._methods += methods
-        self._declared, errors = bindings_of(self.schema, methods, self._declared)
+        self._declared, errors = bindings_of(self.schema, map(self._routable, methods), self._declared)
         self._ranked = sorted(self._declared, key=lambda binding: binding.rank)
         self._document = None
         for error in errors:
             _log.error("ignoring an invalid google.api.http route of %s", error)
+
+    def _routable(self, method: Method) -> Method:
+        """Return a method that streams an upload as one with a single request, which is what HTTP sees."""
+        if not method.client_streaming:
+            return method
+        single = replace(method, client_streaming=False)
+        return single if all(map(is_upload, bindings_of(self.schema, [single])[0])) else method
+
+
+def typed(path: str, handler: Handler) -> Handler:
+    """Return a handler with its real cardinality and message classes. grpcio-style servicers register byte streams."""
+    describe = getattr(getattr(handler.func, "__self__", None), "__typed_handler__", None)
+    return handler if describe is None else describe(path) or handler
 
 
 def _undescribed(path: str, handler: Handler) -> Method:

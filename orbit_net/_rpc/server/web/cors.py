@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.server.web.exchange import Request
+    from orbit_net._rpc.server.web.exchange import Exchange, Request
     from orbit_net._rpc.server.web.settings import WebSettings
 
 
@@ -16,6 +16,7 @@ _STATUS: Final = (b"grpc-status", b"grpc-message", b"grpc-status-details-bin")
 _ENCODINGS: Final = (b"grpc-encoding", b"connect-content-encoding")
 _MAX_AGE: Final = b"7200"
 """Seconds that a browser may cache a preflight: Chromium's maximum."""
+_FORM_TYPES: Final = (b"text/plain", b"multipart/form-data", b"application/x-www-form-urlencoded")
 _VARY: Final = (b"vary", b"origin")
 
 
@@ -43,13 +44,22 @@ def is_preflight(request: Request) -> bool:
     return request.method == b"OPTIONS" and request.get(b"access-control-request-method") is not None
 
 
-def may_be_forged(request: Request, allowed: Sequence[Field]) -> bool:
+def needs_preflight(content_type: bytes) -> bool:
+    """Return whether a browser asks before it sends a POST of this content type to another origin."""
+    return b"/" in content_type and not any(each in content_type.lower() for each in _FORM_TYPES)
+
+
+def may_be_forged(exchange: Exchange) -> bool:
     """Return whether a POST that needs no preflight may come from a foreign page. Browsers name the origin of each.
 
-    ``allowed`` is the result of :meth:`Cors.allow`. The origin ``*`` does not count, because such a POST has cookies.
+    The allowed origin ``*`` does not count, because such a POST has cookies.
     """
-    origin = request.get(b"origin")
-    if origin is None or request.get(b"sec-fetch-site") == b"same-origin":
+    origin, site, allowed = exchange.request.get(b"origin"), exchange.request.get(b"sec-fetch-site"), exchange.origin
+    if origin is None or site == b"same-origin":
+        return False
+    # Browsers send sec-fetch-site only to https and localhost.
+    own = exchange.site.host(exchange).lower()
+    if site is None and origin.decode("latin-1") in (f"{exchange.site.scheme(exchange)}://{own}", f"https://{own}"):
         return False
     return not allowed or allowed[0][1] != origin
 

@@ -11,29 +11,30 @@ from urllib.parse import parse_qsl
 from grpclib.const import Cardinality
 
 from orbit_net._rpc.codec.codec import default_codec
-from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accepted_by
+from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY
 from orbit_net._rpc.http2.metadata import check_binary
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net._rpc.server.call import ServerStream, reject
 from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found
-from orbit_net._rpc.server.web.catalog import Catalog
-from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, preflight_fields
+from orbit_net._rpc.server.web.catalog import Catalog, typed
+from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, needs_preflight, preflight_fields
 from orbit_net._rpc.server.web.exchange import Request
 from orbit_net._rpc.server.web.http2 import Http2Exchange
+from orbit_net._rpc.server.web.http_body import HttpBodyCodec, is_download, is_upload
 from orbit_net._rpc.server.web.json_codec import JsonCodec, dump_json, has_json
+from orbit_net._rpc.server.web.plain import ConnectUnary, Download, EventStream, JsonArray, Uncompressed
 from orbit_net._rpc.server.web.protocols import (
     Connect,
-    ConnectUnary,
-    EventStream,
     Grpc,
     GrpcWeb,
     GrpcWebText,
     WebStream,
     connect_error,
-    head_template,
-    respond,
+    google_error,
 )
+from orbit_net._rpc.server.web.responses import head_template, respond
 from orbit_net._rpc.server.web.settings import is_closed
+from orbit_net._rpc.server.web.site import Site
 from orbit_net._rpc.server.web.transcoding import RestCodec
 from orbit_net.status import Status
 
@@ -58,6 +59,8 @@ if TYPE_CHECKING:
 _TEXT: Final = b"text/plain; charset=utf-8"
 _JSON: Final = b"application/json"
 _EVENTS: Final = b"text/event-stream"
+_OCTETS: Final = b"application/octet-stream"
+_SAFE: Final = (b"GET", b"HEAD")
 _FAMILIES: Final[Mapping[bytes, type[WebStream]]] = {
     b"application/grpc+": Grpc,
     b"application/grpc-web+": GrpcWeb,
@@ -88,6 +91,7 @@ class Format:
     adapter: type[WebStream]
     content_type: str
     context: ServerContext
+    is_rest: bool = False
 
 
 class Dispatcher:
@@ -108,6 +112,7 @@ class Dispatcher:
         self, settings: WebSettings, context: ServerContext, handlers: Mapping[str, Handler], services: Sequence[Any]
     ) -> None:
         self.routes: list[Route] = [self._route_fixed, self._route_rest]
+        self.site = Site(settings, context, handlers)
         self._settings = settings
         self._context = context
         self._limits = context.settings
@@ -120,7 +125,11 @@ class Dispatcher:
         self.json: JsonCodec | None = None
         if own == "proto":
             elements = getattr(context.codec, "max_elements", None)
-            self.json = codecs["json"] = JsonCodec(elements or default_codec(self._limits.receive_limit).max_elements)
+            self.json = codecs["json"] = JsonCodec(
+                elements or default_codec(self._limits.receive_limit).max_elements,
+                defaults=settings.json_defaults,
+                proto_names=settings.json_proto_names,
+            )
         self._formats = {
             prefix + name.encode(): self.format(adapter, prefix + name.encode(), codec)
             for prefix, adapter in _FAMILIES.items()
@@ -129,13 +138,18 @@ class Dispatcher:
         for prefix in (b"application/grpc", b"application/grpc-web", b"application/grpc-web-text"):
             self._formats[prefix] = self.format(_FAMILIES[prefix + b"+"], prefix, context.codec)
         self._events = self.format(EventStream, _EVENTS, self.json or context.codec)
+        self._array = self.format(JsonArray, _JSON, self.json or context.codec)
+        self._file = self.format(Uncompressed, _OCTETS, self.json or context.codec)
+        self._download = self.format(Download, _OCTETS, self.json or context.codec)
         self._catalog = Catalog(settings, services, json=self.json is not None)
 
     def format(self, adapter: type[WebStream], content_type: bytes, codec: AnyCodec) -> Format:
         """Return the format in which ``adapter`` sends messages of ``codec``. Create each only once."""
         accepted, vary = self._limits.accept_compression, self._cors.vary
         headers = {name: adapter.template(content_type, accepted, name, vary) for name in (None, *ENCODINGS)}
-        return Format(adapter, content_type.decode(), replace(self._context, codec=codec, headers=headers))
+        malformed = Status.INVALID_ARGUMENT if issubclass(adapter, ConnectUnary) else Status.INTERNAL
+        context = replace(self._context, codec=codec, headers=headers, malformed=malformed, is_json=codec is self.json)
+        return Format(adapter, content_type.decode(), context)
 
     # --- HTTP/2 ---
 
@@ -159,6 +173,7 @@ class Dispatcher:
     def dispatch(self, exchange: Exchange) -> Call | None:
         """Return the call that serves a request, for the transport to run, or answer and release it. Never blocks."""
         request = exchange.request
+        self.site.begin(exchange)
         if request.plan is not None:
             form, head, exchange.origin = request.plan
             return ServerStream(form.context, self._adapt(exchange, form, head.encoding), head)
@@ -166,9 +181,14 @@ class Dispatcher:
         try:
             if request.size > (limit := self._limits.max_header_list):
                 text = f"{request.size} bytes of headers are more than the limit of {limit} (max_header_list)"
-                raise HttpError(431, Status.RESOURCE_EXHAUSTED, text)
+                raise HttpError(
+                    414 if len(request.path) + len(request.query) > limit else 431, Status.RESOURCE_EXHAUSTED, text
+                )
             if is_preflight(request):
                 self._preflight(exchange)
+                return None
+            if request.method == b"OPTIONS" and request.path == "*":  # RFC 9110 §9.3.7
+                self.answer(exchange, 200, _TEXT, b"")
                 return None
             if request.path not in self._handlers:
                 for route in self.routes:
@@ -186,11 +206,15 @@ class Dispatcher:
         if http_status >= 400:
             exchange.count_refusal(unserved=True)
         respond(exchange, head_template(http_status, content_type, *self._cors.vary), fields, body)
+        if self._settings.access_log:
+            self.site.log(exchange, "-")
         exchange.release()
 
     def refuse(self, exchange: Exchange, error: HttpError) -> None:
         """Answer with ``error``, and release the exchange."""
-        if error.status is Status.UNKNOWN:
+        if exchange.request.wants_google_json:
+            content_type, body = _JSON, dump_json(google_error(error.http_status, error.status, str(error)))
+        elif error.status is Status.UNKNOWN:
             content_type, body = _TEXT, f"{error}\n"
         else:
             content_type, body = _JSON, dump_json(connect_error(error.status, str(error)))
@@ -210,7 +234,7 @@ class Dispatcher:
         path, settings = request.path, self._settings
         if not path or path not in (settings.health_path, settings.openapi_path):
             return None
-        if request.method not in (b"GET", b"HEAD"):
+        if request.method not in _SAFE:
             raise HttpError(405, Status.UNKNOWN, f"{path} takes GET", (b"allow", b"GET, HEAD"))
         return self._health if path == settings.health_path else self._openapi
 
@@ -246,20 +270,20 @@ class Dispatcher:
     def _rest(self, binding: Binding, captured: Sequence[str], exchange: Exchange) -> Call | None:
         assert self.json is not None
         request, method = exchange.request, binding.method
-        content_type, is_post = _media_type(request.get(b"content-type")), request.method == b"POST"
-        # A page can send a POST without a preflight if it has a form's content type, or none.
-        if content_type:
-            acceptable = content_type in (_JSON, b"application/merge-patch+json") or not (is_post or binding.has_body)
-        else:
-            acceptable = not (is_post and may_be_forged(request, exchange.origin))
-        if not acceptable:
+        if (error := _unacceptable(binding, exchange)) is not None:
             if self._limits.hide_methods:
                 return self._unknown(exchange)
-            text = "this route needs the content-type application/json (curl has --json)"
-            raise HttpError(415, Status.INVALID_ARGUMENT, text, (b"accept-post", _JSON))
-        form = self._events if method.server_streaming else self._formats[_JSON]
-        codec = RestCodec(self.json, self._catalog.schema, binding, captured, request.query)
-        form = Format(form.adapter, form.content_type, replace(form.context, codec=codec))
+            raise error
+        if is_download(binding):
+            form = self._download if method.server_streaming else self._file
+        elif method.server_streaming:
+            form = self._array if request.wants_google_json else self._events
+        else:
+            form = self._formats[_JSON]
+        codec: AnyCodec = RestCodec(self.json, self._catalog.schema, binding, captured, request.query)
+        if is_upload(binding) or is_download(binding):
+            codec = HttpBodyCodec(codec, binding, exchange)
+        form = Format(form.adapter, form.content_type, replace(form.context, codec=codec), is_rest=True)
         return self.begin(exchange, form, method.path, self.handler_of(method.path), None if binding.has_body else b"")
 
     # --- calls ---
@@ -268,12 +292,14 @@ class Dispatcher:
         """Return the handler that web clients reach at a method path, or None."""
         if is_closed(self._settings, path):
             return None
-        return self._handlers.get(path, None if self._context.router is None else NO_HANDLER)
+        if (handler := self._handlers.get(path)) is not None:
+            return typed(path, handler)
+        return None if self._context.router is None else NO_HANDLER
 
     def _rpc(self, exchange: Exchange) -> Call | None:
         request = exchange.request
         handler, hidden = self.handler_of(request.path), self._limits.hide_methods
-        query = _query(request) if request.method == b"GET" else None
+        query = _query(request) if request.method in _SAFE else None
         try:
             form = self._format_of(exchange, query)
         except HttpError:
@@ -285,7 +311,12 @@ class Dispatcher:
                 raise _only_post() from None
             raise
         streams = handler is not None and handler.cardinality is Cardinality.UNARY_STREAM
-        if streams and form is self._formats.get(_JSON) and _EVENTS in (request.get(b"accept") or b""):
+        if (
+            streams
+            and request.method != b"HEAD"
+            and form is self._formats.get(_JSON)
+            and _EVENTS in (request.get(b"accept") or b"")
+        ):
             form = self._events
         if handler is not None and (mismatch := self._mismatch(request, form, handler)) is not None:
             if not hidden:
@@ -313,6 +344,8 @@ class Dispatcher:
                 raise HttpError(415, Status.UNKNOWN, text)
             return form
         if request.method != b"POST":
+            if not self._limits.hide_methods and self._catalog.is_safe(request.path):
+                raise HttpError(405, Status.UNKNOWN, "use GET or POST", (b"allow", b"GET, HEAD, POST"))
             raise _only_post()
         content_type = request.get(b"content-type") or b""
         form = self._formats.get(content_type) or self._formats.get(_media_type(content_type))
@@ -327,7 +360,7 @@ class Dispatcher:
     def _mismatch(self, request: Request, form: Format, handler: Handler) -> HttpError | None:
         """Return why a request cannot reach ``handler``, or None."""
         # Any page can make a browser send a GET, whatever the CORS settings.
-        if request.method == b"GET" and not self._catalog.is_safe(request.path):
+        if request.method in _SAFE and not self._catalog.is_safe(request.path):
             return _only_post()
         if handler is NO_HANDLER:
             return None
@@ -372,25 +405,27 @@ class Dispatcher:
             encoding: The compression of that message.
         """
         request, adapter, context, limits = exchange.request, form.adapter, form.context, self._limits
-        get = request.get
-        if encoding is None and (named := get(adapter.encoding_header)) is not None:
-            encoding = named.decode("latin-1").lower()
+        if encoding is None:
+            encoding = b",".join(request.elements(adapter.encoding_header)).decode("latin-1").lower()
+            encoding = "gzip" if encoding == "x-gzip" else encoding  # RFC 9110 §8.4.1.3
         if encoding in ("", IDENTITY):
             encoding = None
         stream = self._adapt(exchange, form, encoding)
         rejection = self._check(request, adapter, path, handler, encoding)
+        if form.is_rest and handler is not None and isinstance(stream, ConnectUnary):
+            stream.is_rest, stream.in_pieces = True, handler.cardinality.client_streaming
+            if stream.in_pieces and encoding is not None:
+                rejection = Rejection(Status.UNIMPLEMENTED, "a streamed upload cannot have a content-encoding")
         if rejection is not None:
-            if handler is None and isinstance(stream, ConnectUnary):
-                stream.http_status = 404
+            if handler is None:
+                exchange.error_status = 404
+            elif form.is_rest and rejection.status is Status.UNIMPLEMENTED:  # the encoding (RFC 9110 §15.5.16)
+                exchange.error_status = 415
             reject(context, stream, RequestHead(path, handler), rejection)
             return None
         if message is not None:
             stream.supply(message)
-        accepted, agent = get(adapter.accept_header), get(b"user-agent")
-        # Connect: a client that lists no encodings accepts the one that it has used.
-        if accepted is None and encoding is not None and issubclass(adapter, Connect):
-            accepted = encoding.encode()
-        accepts = accepted_by(accepted if adapter.compresses else None)
+        accepts, agent = adapter.accepts(request, encoding), request.get(b"user-agent")
         compression = limits.compression if limits.compression in accepts else None
         user_agent = None if agent is None else agent.decode("latin-1")
         head = RequestHead(path, handler, form.content_type, user_agent, encoding, accepts, compression)
@@ -417,6 +452,25 @@ class Dispatcher:
         except ValueError as error:
             return Rejection(Status.INVALID_ARGUMENT if issubclass(adapter, Connect) else Status.INTERNAL, str(error))
         return None
+
+
+def _unacceptable(binding: Binding, exchange: Exchange) -> HttpError | None:
+    """Return why a REST route does not take the request's body, or None."""
+    request = exchange.request
+    content_type, is_post = request.get(b"content-type") or b"", request.method == b"POST"
+    if is_upload(binding):
+        if is_post and not needs_preflight(content_type) and may_be_forged(exchange):
+            return HttpError(403, Status.PERMISSION_DENIED, "this origin may not upload (WebSettings.cors_origins)")
+        return None
+    if request.method == b"PUT" and request.get(b"content-range"):  # RFC 9110 §14.5
+        return HttpError(400, Status.INVALID_ARGUMENT, "this route takes no partial PUT (content-range)")
+    # A page can send a POST without a preflight if it has a form's content type, or none.
+    if media_type := _media_type(content_type):
+        acceptable = media_type in (_JSON, b"application/merge-patch+json") or not (is_post or binding.has_body)
+    else:
+        acceptable = not (is_post and may_be_forged(exchange))
+    text = "this route needs the content-type application/json (curl has --json)"
+    return None if acceptable else HttpError(415, Status.INVALID_ARGUMENT, text, (b"accept-post", _JSON))
 
 
 def _unrouted(form: Format) -> Format:

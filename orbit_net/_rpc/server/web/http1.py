@@ -25,7 +25,7 @@ from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.http2.connection_age import ConnectionAge
 from orbit_net._rpc.server.web.dispatcher import HttpError
-from orbit_net._rpc.server.web.exchange import HIGH_WATER, BufferedExchange, Request
+from orbit_net._rpc.server.web.exchange import HIGH_WATER, BufferedExchange, Request, is_host
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
@@ -60,7 +60,8 @@ _LINGER: Final = 1.0
 _CLOSE_TIMEOUT: Final = 1.0
 _FIELD_OVERHEAD: Final = 28
 """HTTP/2 counts 32 bytes for each field, of which the colon, the space and the line ending are four."""
-_AUTHORITY: Final = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)
+_AUTHORITY: Final = re.compile(rb"\Ahttps?://([^/?]*)/?", re.IGNORECASE)
+_EMPTY_LINES: Final = re.compile(rb"\A(?:\r\n)+")
 _REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _FRAMING: Final = frozenset({b"connection", b"content-length", b"transfer-encoding"})
@@ -121,7 +122,7 @@ class Http1Exchange(BufferedExchange):
             self._connection.send(_CONTINUE)
 
     def _head(self, template: HeaderTemplate, extra: Sequence[Field], framing: bytes) -> bytes:
-        if self._connection.draining:
+        if self._connection.draining or self.error_status == 408:
             self.keep_alive = False
         closing = b"" if self.keep_alive else b"connection: close\r\n"
         return b"".join((_constant_head(template), _field_lines(extra) if extra else b"", framing, closing, b"\r\n"))
@@ -129,7 +130,10 @@ class Http1Exchange(BufferedExchange):
     def start(self, template: HeaderTemplate, extra: Sequence[Field]) -> None:
         if not self.finished:
             # HTTP/1.0 has no chunks: its body ends with the connection.
-            head = self._head(template, extra, b"transfer-encoding: chunked\r\n" if self._chunked else b"")
+            framing = b"transfer-encoding: chunked\r\n" if self._chunked else b""
+            if (length := dict(extra).get(b"content-length")) is not None:
+                self._chunked, framing = False, b"content-length: %s\r\n" % length
+            head = self._head(template, extra, framing)
             self._ask_for_body()
             self._connection.send(head)
 
@@ -144,16 +148,16 @@ class Http1Exchange(BufferedExchange):
             if self._chunked:
                 self._connection.send(b"0\r\n\r\n")
 
-    def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes) -> None:
+    def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes | None) -> None:
         if self.finished:
             return
         if not self.complete:  # the rest of the request is discarded if it is small and on its way
             length = self.request.content_length
             if length is None or length > _MAX_DISCARD or self.awaits_continue:
                 self.keep_alive = False
-        head = self._head(template, extra, b"content-length: %d\r\n" % len(body))
+        head = self._head(template, extra, b"" if body is None else b"content-length: %d\r\n" % len(body))
         self.finished = True
-        self._connection.send(head if self.request.method == b"HEAD" else head + body)
+        self._connection.send(head if body is None or self.request.method == b"HEAD" else head + body)
 
     def reset(self, error_code: int) -> None:
         if not self.finished:
@@ -366,16 +370,28 @@ class Http1Connection:
     def _parse_head(self) -> Http1Exchange | None:
         http = self._http
         buffered = http.trailing_data[0]
+        if buffered.startswith(b"\r\n"):  # some clients send an empty line after a body (RFC 9112 §2.2)
+            buffered = _EMPTY_LINES.sub(b"", buffered)
+            http = self._new_parser(buffered)
+        if buffered in (b"", b"\r"):
+            return None
         event = http.next_event()
         if not isinstance(event, h11.Request):
             return None
         self._first_due, self._unparsed, self._discarded = inf, 0, 0
         rest = http.trailing_data[0]
         headers, size = [(name.lower(), value) for name, value in event.headers.raw_items()], len(buffered) - len(rest)
-        target = event.target if event.target[:1] == b"/" else _AUTHORITY.sub(b"", event.target)
+        target = event.target
+        if absolute := _AUTHORITY.match(target):  # its host replaces the header (RFC 9112 §3.2.2)
+            target = b"/" + target[absolute.end() :]
+            headers = [(name, absolute[1] if name == b"host" else value) for name, value in headers]
         request = Request(event.method, target, headers, size + _FIELD_OVERHEAD * len(headers))
         self._exchange = Http1Exchange(self, request, event.http_version)
         self._exchange.awaits_continue = http.they_are_waiting_for_100_continue
+        if not event.http_version.startswith(b"1."):
+            raise h11.RemoteProtocolError("the HTTP version is not supported", 505)
+        if not is_host(request.get(b"host") or b""):
+            raise h11.RemoteProtocolError("the host is malformed")
         # h11 tolerates these, but a proxy in front may see another end of the request (RFC 9112 §11.2).
         lines = len(headers) + 2
         if buffered.count(b"\n", 0, size) != lines or buffered.count(b"\r\n", 0, size) != lines:
@@ -405,10 +421,15 @@ class Http1Connection:
         """Pass on the ``last`` part of the body, and keep the ``rest`` for the next request."""
         exchange.awaits_continue = False
         exchange.feed(last, last=True)
+        self._new_parser(rest)
+        self._read_due = inf
+
+    def _new_parser(self, received: bytes) -> h11.Connection:
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=self._settings.max_header_list)
-        self._unparsed, self._read_due = len(rest), inf
-        if rest:
-            self._http.receive_data(rest)
+        self._unparsed = len(received)
+        if received:
+            self._http.receive_data(received)
+        return self._http
 
     def _expect_body(self) -> None:
         exchange = self._exchange
@@ -421,14 +442,20 @@ class Http1Connection:
         reason = reason.partition(": ")[0]
         status = {408: Status.DEADLINE_EXCEEDED, 431: Status.RESOURCE_EXHAUSTED}.get(http_status)
         if http_status == 431:
-            reason = f"the headers are larger than the limit of {self._settings.max_header_list} (max_header_list)"
+            if self._exchange is None and b"\n" not in self._http.trailing_data[0][: self._settings.max_header_list]:
+                http_status = 414
+            reason = (
+                f"the URL and headers are larger than the limit of {self._settings.max_header_list} (max_header_list)"
+            )
         self.error = text = f"invalid HTTP/1.1 request: {reason}" if status is None else reason
         self.draining = True
         exchange = self._exchange
         if exchange is not None and (exchange.on_failure is not None or exchange.released):
+            exchange.error_status = http_status
             exchange.fail(Failure(status or Status.INVALID_ARGUMENT, text))
         else:
             exchange = self._exchange = exchange or Http1Exchange(self, Request(b"", b"", (), 0))
+            self._dispatcher.site.begin(exchange)
             self._dispatcher.refuse(exchange, HttpError(http_status, status or Status.INVALID_ARGUMENT, text))
         self.finish()
 

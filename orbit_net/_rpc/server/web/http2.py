@@ -9,7 +9,7 @@ from h2.errors import ErrorCodes
 
 from orbit_net._rpc.http2.deframer import RawBody
 from orbit_net._rpc.server.response import NO_FIELDS
-from orbit_net._rpc.server.web.exchange import Exchange, Request
+from orbit_net._rpc.server.web.exchange import Exchange, request_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -37,7 +37,7 @@ class Http2Exchange(Exchange):
         assert block is not None
         # Equal header blocks are the same object while the HPACK table is unchanged, so most calls skip the parsing.
         if block.metadata is None:
-            block.metadata = Request(block.pseudo[b":method"], block.pseudo[b":path"], block.fields, block.size)
+            block.metadata = request_of(block)
         self.request = block.metadata
         # A proxy sends the requests of many users on one connection, so none inherits its identity.
         peer = connection.peer
@@ -92,12 +92,14 @@ class Http2Exchange(Exchange):
         else:
             self._stream.send_end()
 
-    def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes) -> None:
+    def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes | None) -> None:
         stream, wire = self._stream, self._connection.wire
         if not stream.writable:
             return
-        wire.send_headers(stream.id, template, [*extra, (b"content-length", b"%d" % len(body))])
-        if self.request.method != b"HEAD":
+        wire.send_headers(
+            stream.id, template, extra if body is None else [*extra, (b"content-length", b"%d" % len(body))]
+        )
+        if body and self.request.method != b"HEAD":
             wire.send_body(stream.id, body)
         if not stream.ended and isinstance(deframer := wire.streams[stream.id].deframer, RawBody):
             deframer.lingers = True

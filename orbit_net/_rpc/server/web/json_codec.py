@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import json
-from functools import lru_cache
+from codecs import BOM_UTF8
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
-from orbit_net._rpc.codec.foreign import foreign_from_dict, foreign_name, foreign_to_dict
-from orbit_net._rpc.codec.functions import DEPTH
+from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
 from orbit_net._rpc.codec.json_reader import from_loaded, load_json
+from orbit_net._rpc.codec.json_values import elements_left
 from orbit_net._rpc.codec.json_writer import dict_writer
 from orbit_net.errors import DecodeError, MessageTypeError
 from orbit_net.status import Status
@@ -25,8 +26,8 @@ _SHOWN: Final = 512
 """Characters of a parser's error that go into a status. It may quote the input."""
 _is_compilable: Final = lru_cache(maxsize=4_096)(is_compilable)
 
-dump_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
-"""Return compact JSON, in ASCII."""
+dump_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False, ensure_ascii=False).encode
+"""Return compact JSON."""
 
 
 def has_json(message_type: Any) -> bool:
@@ -42,7 +43,9 @@ class JsonCodec:
 
     __content_subtype__ = "json"
 
-    def __init__(self, max_elements: int) -> None:
+    def __init__(self, max_elements: int, *, defaults: bool = False, proto_names: bool = False) -> None:
+        self.proto_names = proto_names
+        self._options = {"defaults": defaults, "proto_names": proto_names}
         self._max_elements = max_elements
         self._writers: dict[Any, Callable[[Any], Any]] = {}
 
@@ -57,7 +60,9 @@ class JsonCodec:
         cls = type(message)
         write = self._writers.get(cls)
         if write is None:
-            write = self._writers[cls] = dict_writer(cls) if _is_compilable(message_type) else foreign_to_dict
+            options = self._options
+            write = dict_writer(cls, **options) if _is_compilable(message_type) else partial(foreign_to_dict, **options)
+            self._writers[cls] = write
         return write(message)
 
     def decode(self, data: bytes, message_type: Any, amend: Callable[[Any], Any] | None = None) -> Any:
@@ -66,27 +71,41 @@ class JsonCodec:
         Raises :class:`ElementLimitError`, or for invalid input a GRPCError with INVALID_ARGUMENT: people write JSON by
         hand, and their errors must not look like failures of the server.
         """
-        if len(data) > self._max_elements and _exceeds(data, self._max_elements):
-            raise ElementLimitError(f"the JSON has more than {self._max_elements} elements")
+        limit, token = self._max_elements, None
+        if len(data) > limit:
+            if (count := _values(data, limit)) > limit:
+                raise ElementLimitError(f"the JSON has more than {limit} elements")
+            token = elements_left.set(limit - count)
         try:
-            value = load_json(message_type, data.decode())
+            value = load_json(message_type, data.removeprefix(BOM_UTF8).decode())
             if amend is not None:
                 value = amend(value)
-            if _is_compilable(message_type):
-                return from_loaded(message_type, value)
-            return foreign_from_dict(message_type, value, DEPTH, ignore_unknown=True)
-        except (DecodeError, UnicodeDecodeError) as error:
-            raise GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {str(error)[:_SHOWN]}") from error
+            return from_loaded(message_type, value, foreign=not _is_compilable(message_type))
+        except ElementLimitError:
+            raise
+        except UnicodeDecodeError as error:
+            raise _invalid(f"the JSON is not UTF-8 at byte {error.start}") from error
+        except DecodeError as error:
+            raise _invalid(str(error) if data else "it is empty; the JSON of an empty message is {}") from error
+        finally:
+            if token is not None:
+                elements_left.reset(token)
 
 
-def _exceeds(data: bytes, limit: int) -> bool:
-    """Return whether a JSON text has more than ``limit`` values, without parsing it."""
-    if _count(data) <= limit:
-        return False
+def _invalid(text: str) -> GRPCError:
+    if len(text) > _SHOWN:  # the cause follows the path of the field
+        text = f"{text[: _SHOWN // 4]} ... {text[-_SHOWN // 2 :]}"
+    return GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {text}")
+
+
+def _values(data: bytes, limit: int) -> int:
+    """Return the number of values in a JSON text, without parsing it. It is exact only near ``limit``."""
+    if (most := _count(data)) <= limit // 4:
+        return most
     # Punctuation inside strings does not count.
     bare = data.replace(b"\\\\", b"").replace(b'\\"', b"")
     # A value has at most four quotes, with its key.
-    return bare.count(b'"') > 4 * limit or _count(b"".join(bare.split(b'"')[::2])) > limit
+    return limit + 1 if bare.count(b'"') > 4 * limit else _count(b"".join(bare.split(b'"')[::2]))
 
 
 def _count(data: bytes) -> int:

@@ -1,33 +1,29 @@
-"""The adapters that carry a call over an HTTP exchange: gRPC, gRPC-Web, Connect and server-sent events.
+"""The adapters that carry a call over an HTTP exchange: gRPC, gRPC-Web and Connect's streams.
 
 Sources: gRPC's PROTOCOL-HTTP2 and PROTOCOL-WEB, and the Connect protocol reference.
 """
 
 from __future__ import annotations
 
-import logging
 import re
 from abc import ABC, abstractmethod
 from base64 import b64encode
 from binascii import a2b_base64
 from collections import deque
-from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 import anyio.lowlevel
-from h2.errors import ErrorCodes
 
-from orbit_net._rpc.http2 import HeaderTemplate
-from orbit_net._rpc.http2.compression import accept_header
+from orbit_net._rpc.http2.compression import accept_header, accepted_by
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
-from orbit_net._rpc.http2.metadata import decode_binary, decode_message, encode_binary
-from orbit_net._rpc.server.response import OK_TRAILERS
-from orbit_net._rpc.server.web.cors import with_cors
-from orbit_net._rpc.server.web.exchange import metadata_fields
+from orbit_net._rpc.http2.metadata import decode_binary, decode_message
+from orbit_net._rpc.server.web.error_details import Detail, read_details
+from orbit_net._rpc.server.web.exchange import Request, metadata_fields
 from orbit_net._rpc.server.web.json_codec import dump_json
+from orbit_net._rpc.server.web.responses import head_template, respond, start
 from orbit_net._rpc.transport.stream import Failure
-from orbit_net.errors import DecodeError, LocalProtocolError
+from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -35,11 +31,10 @@ if TYPE_CHECKING:
 
     from anyio import TypedAttributeProvider
 
+    from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.server.web.exchange import Exchange
     from orbit_net._rpc.transport.stream import StreamMeter
-
-_log: Final = logging.getLogger("orbit_net.server")
 
 _BURST: Final = 64
 """Buffered messages that a handler may consume before it yields to the event loop."""
@@ -47,8 +42,6 @@ _END_OF_STREAM: Final = 0x02
 _TRAILERS: Final = 0x80
 _AFTER_PADDING: Final = re.compile(rb"(?<==)(?=[^=])")
 _STATUS_FIELDS: Final = (b"grpc-status", b"grpc-message", b"grpc-status-details-bin")
-_NO_SNIFF: Final = (b"x-content-type-options", b"nosniff")
-"""Keeps browsers from rendering a message or an error as HTML."""
 
 HTTP_STATUS: Final = {
     Status.CANCELLED: 499,
@@ -70,37 +63,22 @@ HTTP_STATUS: Final = {
 }
 
 
-@cache
-def head_template(http_status: int, content_type: bytes, *fields: Field) -> HeaderTemplate:
-    """Return the constant part of a response's head. No argument may come from a request: the cache is unbounded."""
-    return HeaderTemplate([(b":status", b"%d" % http_status), (b"content-type", content_type), _NO_SNIFF, *fields])
-
-
-def respond(exchange: Exchange, template: HeaderTemplate, fields: Sequence[Field], body: bytes) -> None:
-    """Send a whole response with its CORS headers. Never raises: one that the client cannot accept is reset."""
-    try:
-        exchange.respond(template, with_cors(exchange.origin, fields), body)
-    except LocalProtocolError as error:
-        _log.error("the response headers of %s could not be sent: %s", exchange.request.path[:256], error)
-        exchange.reset(ErrorCodes.INTERNAL_ERROR)
-
-
-def connect_error(status: Status, message: str | None, details: bytes | None = None) -> dict[str, Any]:
-    """Return Connect's JSON form of an error. ``details`` is a serialized ``google.rpc.Status``."""
+def connect_error(status: Status, message: str | None, details: Sequence[Detail] = ()) -> dict[str, Any]:
+    """Return Connect's JSON form of an error."""
     error: dict[str, Any] = {"code": "canceled" if status is Status.CANCELLED else status.name.lower()}
     if message:
         error["message"] = message
     if details:
-        from orbit_net.proto.google.rpc import Status as RichStatus  # noqa: PLC0415 - loads the google.rpc messages
-
-        try:
-            packed = RichStatus.parse(details).details
-        except DecodeError:
-            return error  # details in a custom format have no form in Connect
-        error["details"] = [
-            {"type": each.type_url.rpartition("/")[2], "value": encode_binary(each.value).decode()} for each in packed
-        ]
+        error["details"] = [each.for_connect() for each in details]
     return error
+
+
+def google_error(http_status: int, status: Status, message: str, details: Sequence[Detail] = ()) -> dict[str, Any]:
+    """Return Google's JSON form of an error (AIP-193)."""
+    error: dict[str, Any] = {"code": http_status, "message": message, "status": status.name}
+    if details:
+        error["details"] = [each.for_google() for each in details]
+    return {"error": error}
 
 
 class WebStream(ABC):
@@ -119,7 +97,6 @@ class WebStream(ABC):
     encoding_header: ClassVar[bytes] = b"grpc-encoding"
     accept_header: ClassVar[bytes] = b"grpc-accept-encoding"
     timeout_header: ClassVar[bytes] = b"grpc-timeout"
-    compresses: ClassVar[bool] = True
 
     ended = False
     failure: Failure | None = None
@@ -127,6 +104,7 @@ class WebStream(ABC):
     on_failure: Callable[[], None] | None = None
     _started = _released = _waiting = False
     _burst = 0
+    _status = Status.CANCELLED
 
     def __init__(
         self, exchange: Exchange, templates: Mapping[str | None, HeaderTemplate], limit: int, *, compressed: bool
@@ -135,7 +113,7 @@ class WebStream(ABC):
         self.peer = exchange.peer
         self.writer = exchange.writer
         self.inbox: deque[bytes] = deque()
-        self._exchange = exchange
+        self.exchange = exchange
         self._templates = templates
         self._configured_limit = limit
         self._deframer = Deframer(limit)
@@ -150,6 +128,11 @@ class WebStream(ABC):
         named = () if encoding is None else ((cls.encoding_header, encoding.encode()),)
         return head_template(200, content_type, *named, (cls.accept_header, accept_header(accepted)), *fields)
 
+    @classmethod
+    def accepts(cls, request: Request, encoding: str | None) -> frozenset[str]:
+        """Return the compressions that a client can read, whose request is compressed with ``encoding``."""
+        return accepted_by(request.get(cls.accept_header))
+
     @staticmethod
     def parse_timeout(value: bytes) -> float:
         """Return the seconds in the timeout header. Raises :class:`ValueError`."""
@@ -163,11 +146,11 @@ class WebStream(ABC):
 
     @property
     def closed(self) -> bool:
-        return not self._exchange.writable
+        return not self.exchange.writable
 
     @property
     def attributes(self) -> TypedAttributeProvider:
-        return self._exchange.attributes
+        return self.exchange.attributes
 
     # --- receiving ---
 
@@ -185,13 +168,16 @@ class WebStream(ABC):
         elif not self._pull():
             self._waiting = True
             try:
-                await self._exchange.arrival()
+                await self._wait()
             finally:
                 self._waiting = False
 
+    async def _wait(self) -> None:
+        await self.exchange.arrival()
+
     def _pull(self) -> bool:
         """Turn the buffered body into messages. Return False if there was nothing to do."""
-        exchange = self._exchange
+        exchange = self.exchange
         data = exchange.take()
         try:
             self._feed(data)
@@ -233,7 +219,7 @@ class WebStream(ABC):
 
     @property
     def writable(self) -> bool:
-        return self._exchange.writable
+        return self.exchange.writable
 
     @property
     def max_header_list(self) -> int | None:
@@ -241,16 +227,16 @@ class WebStream(ABC):
 
     @property
     def crowded(self) -> bool:
-        return self._exchange.crowded
+        return self.exchange.crowded
 
     async def turn(self, size: int) -> None:
-        await self._exchange.turn(size)
+        await self.exchange.turn(size)
 
     async def room(self) -> None:
-        await self._exchange.room()
+        await self.exchange.room()
 
     def send_headers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
-        self._exchange.start(template, with_cors(self._exchange.origin, metadata_fields(extra)))
+        start(self.exchange, template, metadata_fields(extra))
         self._started = True
 
     def send(self, message: bytes) -> bool:
@@ -261,14 +247,20 @@ class WebStream(ABC):
         return self._send(message)
 
     def _send(self, message: bytes) -> bool:
-        return self._exchange.write(self._envelope(type(message) is CompressedMessage, message))
+        return self._write(self._envelope(type(message) is CompressedMessage, message))
+
+    def _write(self, data: bytes) -> bool:
+        self.exchange.sent_bytes += len(data)
+        return self.exchange.write(data)
 
     def _envelope(self, flags: int, data: bytes) -> bytes:
         return pack_prefix(flags, len(data)) + data
 
     def send_trailers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
         # The template of a trailers-only response also has the fields of the head.
-        self._conclude([*(field for field in template.fields if field[0] == b"grpc-status"), *extra])
+        trailers = [*(field for field in template.fields if field[0] == b"grpc-status"), *extra]
+        self._status = Status(int(dict(trailers)[b"grpc-status"]))
+        self._conclude(trailers)
 
     @abstractmethod
     def _conclude(self, trailers: list[Field]) -> None:
@@ -277,16 +269,16 @@ class WebStream(ABC):
     def _end_with(self, flags: int, data: bytes) -> None:
         """End the body with a last envelope."""
         if self._started:
-            self._exchange.write(self._envelope(flags, data))
-            self._exchange.end()
+            self._write(self._envelope(flags, data))
+            self.exchange.end()
         else:
-            respond(self._exchange, self._templates[None], (), self._envelope(flags, data))
+            respond(self.exchange, self._templates[None], (), self._envelope(flags, data))
 
     # --- ending ---
 
     def _exchange_failed(self) -> None:
-        assert self._exchange.failure is not None
-        self._fail(self._exchange.failure)
+        assert self.exchange.failure is not None
+        self._fail(self.exchange.failure)
 
     def _fail(self, failure: Failure) -> None:
         if self.failure is None:
@@ -295,15 +287,17 @@ class WebStream(ABC):
                 self.on_failure()
 
     def count_refusal(self, *, unserved: bool = False) -> None:
-        self._exchange.count_refusal(unserved=unserved)
+        self.exchange.count_refusal(unserved=unserved)
 
     def reset(self, error_code: int) -> None:
-        self._exchange.reset(error_code)
+        self.exchange.reset(error_code)
 
     def release(self) -> None:
         if not self._released:
             self._released = True
-            self._exchange.release()
+            if self.exchange.site.settings.access_log:
+                self.exchange.site.log(self.exchange, self._status.name)
+            self.exchange.release()
 
 
 class Grpc(WebStream):
@@ -311,13 +305,13 @@ class Grpc(WebStream):
 
     @property
     def max_header_list(self) -> int | None:
-        return self._exchange.max_header_list
+        return self.exchange.max_header_list
 
     def _conclude(self, trailers: list[Field]) -> None:
         if not self._started:
-            self._exchange.start(self._templates[None], ())
+            start(self.exchange, self._templates[None], ())
             self._started = True
-        self._exchange.end(trailers)
+        self.exchange.end(trailers)
 
 
 class GrpcWeb(WebStream):
@@ -358,6 +352,12 @@ class Connect(WebStream):
     accept_header = b"connect-accept-encoding"
     timeout_header = b"connect-timeout-ms"
 
+    @classmethod
+    def accepts(cls, request: Request, encoding: str | None) -> frozenset[str]:
+        # A client that lists no encodings accepts the one that it has used.
+        listed = request.get(cls.accept_header)
+        return accepted_by(encoding.encode() if listed is None and encoding is not None else listed)
+
     @staticmethod
     def parse_timeout(value: bytes) -> float:
         if not value.isdigit() or len(value) > 10:
@@ -365,142 +365,23 @@ class Connect(WebStream):
         return int(value) / 1_000
 
     def _conclude(self, trailers: list[Field]) -> None:
-        self._end_with(_END_OF_STREAM, _end_of_stream(trailers))
+        self._end_with(_END_OF_STREAM, self._end_of_stream(trailers))
+
+    def _end_of_stream(self, trailers: Sequence[Field]) -> bytes:
+        """Return the JSON that ends a stream: the error, if any, and the trailing metadata."""
+        last = {} if self._status is Status.OK else {"error": connect_error(self._status, *self._error_in(trailers))}
+        for name, value in trailing_metadata(trailers):
+            last.setdefault("metadata", {}).setdefault(name.decode(), []).append(value.decode("latin-1"))
+        return dump_json(last).encode()
+
+    def _error_in(self, trailers: Sequence[Field]) -> tuple[str, list[Detail]]:
+        """Return the status message and the details in gRPC's ``trailers``."""
+        found = dict(reversed(trailers))
+        details = decode_binary(found.get(b"grpc-status-details-bin", b""))
+        message = decode_message(found.get(b"grpc-message", b""))
+        return message, read_details(details, self.exchange.site) if details else []
 
 
-class ConnectUnary(Connect):
-    """Connect's unary calls: a bare message in each direction, and the status as the HTTP status.
-
-    Nothing is sent before the call ends, because the trailing metadata goes into the headers.
-    """
-
-    encoding_header = b"content-encoding"
-    accept_header = b"accept-encoding"
-
-    http_status: int | None = None
-    """Replaces the HTTP status of an error."""
-    _template: HeaderTemplate | None = None
-    _initial: Sequence[Field] = ()
-    _reply = b""
-    _replies = 0
-    _body: bytes | bytearray = b""
-
-    def _pull(self) -> bool:
-        exchange = self._exchange
-        if not exchange.complete or self._body:
-            return super()._pull()
-        # Fast path: the body has arrived in one piece.
-        data = exchange.take()
-        if len(data) <= self._deframer.limit:
-            self.supply(data)
-            return True
-        self._body = data
-        return super()._pull()
-
-    def _feed(self, data: bytes) -> None:
-        # An announced size is rejected before the body arrives.
-        size, limit = max(self.headers.content_length or 0, len(self._body) + len(data)), self._deframer.limit
-        if size > limit:
-            text = f"a message of at least {size} bytes is larger than the limit of {limit}"
-            raise MessageError(Status.RESOURCE_EXHAUSTED, text)
-        if not self._body:
-            self._body = data
-        elif isinstance(self._body, bytearray):
-            self._body += data
-        else:
-            self._body = bytearray(self._body) + data
-
-    def _finish_body(self) -> None:
-        body, self._body = self._body, b""
-        self.supply(bytes(body))
-
-    @classmethod
-    def template(
-        cls, content_type: bytes, accepted: Collection[str], encoding: str | None, fields: Sequence[Field]
-    ) -> HeaderTemplate:
-        # The response to a GET may be cached, and only a client that accepts this encoding can read it.
-        vary = () if encoding is None else ((b"vary", b"accept-encoding"),)
-        return super().template(content_type, accepted, encoding, (*fields, *vary))
-
-    def send_headers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
-        self._template, self._initial = template, extra
-
-    def _send(self, message: bytes) -> bool:
-        self._reply = message
-        self._replies += 1
-        return True
-
-    def send_trailers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
-        if template is OK_TRAILERS and not extra and not self._initial and self._replies == 1:
-            self._succeed(())
-        else:
-            super().send_trailers(template, extra)
-
-    def _conclude(self, trailers: list[Field]) -> None:
-        status, error, trailing = split_trailers(trailers)
-        fields = [*metadata_fields(self._initial), *((b"trailer-" + name, value) for name, value in trailing)]
-        if error is None and self._replies == 1:
-            self._succeed(fields)
-            return
-        if error is None:  # only a server's router can choose a streaming handler here
-            status = Status.UNIMPLEMENTED
-            error = connect_error(status, "a streaming method needs the content type application/connect+CODEC")
-        vary = (field for field in self._templates[None].fields if field[0] == b"vary")
-        template = head_template(self.http_status or HTTP_STATUS[status], b"application/json", *vary)
-        respond(self._exchange, template, fields, dump_json(error).encode())
-
-    def _succeed(self, fields: Sequence[Field]) -> None:
-        reply, self._reply = self._reply, b""
-        template = self._template if type(reply) is CompressedMessage else None
-        respond(self._exchange, template or self._templates[None], fields, reply)
-
-
-class EventStream(ConnectUnary):
-    """A server stream as server-sent events (WHATWG HTML §9.2). The request is read as for a unary call.
-
-    Each message is one event. The last event has the type ``end`` and Connect's end-of-stream JSON. An error before the
-    response has started is sent as for a unary call. The JSON has no line break, so a message cannot forge an event.
-    """
-
-    compresses = False
-
-    @classmethod
-    def template(
-        cls, content_type: bytes, accepted: Collection[str], encoding: str | None, fields: Sequence[Field]
-    ) -> HeaderTemplate:
-        # nginx buffers a response unless x-accel-buffering forbids it.
-        return head_template(200, content_type, (b"cache-control", b"no-store"), (b"x-accel-buffering", b"no"), *fields)
-
-    def send_headers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
-        WebStream.send_headers(self, template, extra)
-
-    def _send(self, message: bytes) -> bool:
-        return self._exchange.write(self._envelope(0, message))
-
-    def _envelope(self, flags: int, data: bytes) -> bytes:
-        return b"%sdata: %s\n\n" % (b"event: end\n" if flags else b"", data)
-
-    def _conclude(self, trailers: list[Field]) -> None:
-        if self._started or split_trailers(trailers)[0] is Status.OK:
-            self._end_with(_END_OF_STREAM, _end_of_stream(trailers))
-        else:
-            super()._conclude(trailers)
-
-
-def _end_of_stream(trailers: Sequence[Field]) -> bytes:
-    """Return the JSON that ends a Connect stream: the error, if any, and the trailing metadata."""
-    _, error, fields = split_trailers(trailers)
-    last: dict[str, Any] = {} if error is None else {"error": error}
-    for name, value in fields:
-        last.setdefault("metadata", {}).setdefault(name.decode(), []).append(value.decode("latin-1"))
-    return dump_json(last).encode()
-
-
-def split_trailers(trailers: Sequence[Field]) -> tuple[Status, dict[str, Any] | None, list[Field]]:
-    """Return the status in gRPC's ``trailers``, its Connect error unless it is OK, and the metadata."""
-    found = dict(reversed(trailers))
-    status, error = Status(int(found[b"grpc-status"])), None
-    if status is not Status.OK:
-        message, details = found.get(b"grpc-message", b""), found.get(b"grpc-status-details-bin", b"")
-        error = connect_error(status, decode_message(message), decode_binary(details))
-    return status, error, [field for field in trailers if field[0] not in _STATUS_FIELDS]
+def trailing_metadata(trailers: Sequence[Field]) -> list[Field]:
+    """Return gRPC's ``trailers`` without the status."""
+    return [field for field in trailers if field[0] not in _STATUS_FIELDS]

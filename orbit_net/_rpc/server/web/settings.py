@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import Any, Final
+from ipaddress import ip_network
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._base.validation import duration, instance, invalid_argument
 from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _ORIGIN: Final = re.compile(r"\*|[a-z][a-z0-9+.-]*://([a-z0-9_.-]+|\[[0-9a-f:.]+\])(:\d{1,5})?")
 _DEFAULT_PORT: Final = re.compile(r"http://.*:80|https://.*:443")
@@ -33,6 +37,13 @@ class WebSettings:
             ``etcdserverpb.KV``. The others of them accept only native gRPC.
         openapi_path: The path at which to serve the OpenAPI document, such as ``/openapi.json``, or "" for none. It
             has the comments of the protos, and interceptors do not protect it.
+        json_defaults: Write fields that have their default value, such as 0 and ``[]``. Unset messages, ``optional``
+            fields and members of a oneof are still left out.
+        json_proto_names: Write ``display_name`` instead of ``displayName``. Requests may always use both.
+        trusted_proxies: IP addresses or networks of reverse proxies. Their ``x-forwarded-for``, ``-proto`` and
+            ``-host`` headers are used, and ``ConnectionLimits.per_peer`` does not apply to them.
+        access_log: Log each web request to the logger ``orbit_net.access``, at INFO.
+        event_keepalive: Seconds between the comments that keep an idle event stream open. Infinity sends none.
 
     Raises:
         ConfigurationError: A value is invalid.
@@ -43,11 +54,24 @@ class WebSettings:
     health_path: str = "/healthz"
     internal_services: tuple[str, ...] = ()
     openapi_path: str = ""
+    json_defaults: bool = False
+    json_proto_names: bool = False
+    trusted_proxies: tuple[str, ...] = ()
+    access_log: bool = False
+    event_keepalive: float = 15.0
 
     def __post_init__(self) -> None:
-        self._check_names("cors_origins", _ORIGIN, "a list of origins like 'https://shop.example': lower case, no path")
-        self._check_names("internal_services", _SERVICE, "a list of full service names like 'etcdserverpb.KV'")
-        instance("WebSettings.cors_credentials", self.cors_credentials, bool, optional=False)
+        self._check_names(
+            "cors_origins", _ORIGIN.fullmatch, "a list of origins like 'https://shop.example': lower case, no path"
+        )
+        self._check_names(
+            "internal_services", _SERVICE.fullmatch, "a list of full service names like 'etcdserverpb.KV'"
+        )
+        self._check_names("trusted_proxies", _is_network, "a list of IP addresses or networks like '10.0.0.0/8'")
+        for name in ("cors_credentials", "json_defaults", "json_proto_names", "access_log"):
+            instance(f"WebSettings.{name}", getattr(self, name), bool, optional=False)
+        interval = duration("WebSettings.event_keepalive", self.event_keepalive, endless=True)
+        object.__setattr__(self, "event_keepalive", interval)
         for name, example in (("health_path", "/healthz"), ("openapi_path", "/openapi.json")):
             path = getattr(self, name)
             instance(f"WebSettings.{name}", path, str, optional=False)
@@ -62,12 +86,20 @@ class WebSettings:
         if self.cors_credentials and "*" in self.cors_origins:
             raise ConfigurationError("WebSettings.cors_credentials needs explicit cors_origins, not '*'")
 
-    def _check_names(self, name: str, pattern: re.Pattern[str], expected: str) -> None:
+    def _check_names(self, name: str, is_valid: Callable[[str], object], expected: str) -> None:
         given: Any = getattr(self, name)
         is_list = isinstance(given, (list, tuple, set, frozenset))
-        if not is_list or not all(isinstance(each, str) and pattern.fullmatch(each) for each in given):
+        if not is_list or not all(isinstance(each, str) and is_valid(each) for each in given):
             raise invalid_argument(f"WebSettings.{name}", given, expected)
         object.__setattr__(self, name, tuple(given))
+
+
+def _is_network(text: str) -> bool:
+    try:
+        ip_network(text)
+    except ValueError:
+        return False
+    return True
 
 
 def web_settings(web: Any) -> WebSettings | None:

@@ -147,7 +147,7 @@ async def test_the_body_of_a_rejected_request_is_never_taken_for_a_request():
         (b"", {}, 10, []),
         (HEAD, {}, 10, [408]),
         (WHOLE + HEAD, {}, 10, [200, 408]),
-        (WHOLE[:-1], {}, 60, [504]),
+        (WHOLE[:-1], {}, 60, [408]),
         (WHOLE.replace(b"Write", b"Wrong")[:-1], {}, 10, [404]),
         (WHOLE, {}, 120, [200]),
         (WHOLE, {"life": ConnectionAgeSettings(max_idle=3)}, 3, [200]),

@@ -52,7 +52,11 @@ async def test_connect_error_has_code_message_and_details(transport):
     async def hook(call):
         call.abort(Status.NOT_FOUND, "gone ☺", [RetryInfo()], metadata={"why": "old"})
 
-    error = {"code": "not_found", "message": "gone ☺", "details": [{"type": "google.rpc.RetryInfo", "value": ""}]}
+    error = {
+        "code": "not_found",
+        "message": "gone ☺",
+        "details": [{"type": "google.rpc.RetryInfo", "value": "", "debug": {}}],
+    }
     async with web_client(transport, Notes(hook)) as client:
         unary = await client.post("Write")
         stream = await client.post("Repeat", message(ADA), STREAM)
@@ -96,7 +100,7 @@ async def test_invalid_web_request_gets_an_http_status_and_a_reason(transport):
             ("Repeat", b"{}", JSON, 415, "application/connect+json"),
             ("Write", b"", STREAM, 415, "is a unary method"),
             ("Write", b'{"service": 1}', JSON, 400, "HealthCheckRequest.service"),
-            ("Write", "{}".encode("utf-16"), JSON, 400, "utf-8"),
+            ("Write", "{}".encode("utf-16"), JSON, 400, "UTF-8"),
             ("Write", b"{}", {**JSON, "content-encoding": "br"}, 501, "identity, gzip, deflate"),
             ("Write", b"{}", {**JSON, "connect-timeout-ms": "1s"}, 400, "connect-timeout-ms"),
             ("Write", b"{}", {**JSON, "a-bin": "!"}, 400, "not base64"),

@@ -1,0 +1,222 @@
+"""Builds the messages of Google's ``protobuf`` and Buf's ``protobuf-py`` from parsed ProtoJSON.
+
+Google's ``json_format`` is not used: it drops invalid base64, takes an array for a message, and counts no elements.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import lru_cache
+from importlib import import_module
+from typing import Any, Final
+
+from orbit_net._rpc.codec import json_values
+from orbit_net._rpc.codec.failures import UnknownFieldError, UnknownTypeError
+from orbit_net._rpc.codec.foreign import foreign_name
+from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
+from orbit_net._rpc.codec.pool import SPECIAL
+
+_SCALARS: Final = {
+    **dict(enumerate(("double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string"), 1)),
+    **dict(enumerate(("bytes", "uint32", "enum", "sfixed32", "sfixed64", "sint32", "sint64"), 12)),
+}
+"""The names of ``FieldDescriptorProto.Type``, by number."""
+_SPECIAL: Final = {f"google.protobuf.{name}": name for name in SPECIAL}
+_NULLABLE: Final = ("google.protobuf.Value", "google.protobuf.NullValue")
+_VALUE_FIELDS: Final = (
+    (type(None), "null_value"),
+    (bool, "bool_value"),
+    (str, "string_value"),
+    (Mapping, "struct_value"),
+    ((list, tuple), "list_value"),
+)
+
+
+def is_special(cls: Any) -> bool:
+    """Return whether a class of those libraries has a JSON form of its own, which an ``Any`` has under "value"."""
+    return foreign_name(cls) in _SPECIAL
+
+
+def read_foreign(cls: Any, value: Any, depth: int, *, ignore_unknown: bool) -> Any:
+    """Return the message for parsed ProtoJSON. Raises :class:`Invalid` or :class:`ElementLimitError`."""
+    if not hasattr(cls, "DESCRIPTOR"):
+        _count_masks(cls.desc(), value)
+        try:
+            return cls.from_json(json.dumps(value), ignore_unknown_fields=ignore_unknown)
+        except Exception as error:
+            raise Invalid(str(error)) from error
+    message = cls()
+    _fill(message, value, depth, ignore_unknown)
+    if not message.IsInitialized():
+        raise Invalid(f"the required field {message.FindInitializationErrors()[0]} is not set")
+    return message
+
+
+def _count_masks(described: Any, value: Any) -> None:
+    """Count the paths of each FieldMask in the JSON of a protobuf-py type against the element limit."""
+    if isinstance(value, list):
+        for each in value:
+            _count_masks(described, each)
+    elif isinstance(value, str) and getattr(described, "type_name", "") == "google.protobuf.FieldMask":
+        json_values.read_field_mask(value)
+    elif value and isinstance(value, dict):
+        for field in getattr(described, "fields", ()):
+            for key in value.keys() & {field.name, field.json_name}:
+                kind, inner = field.value, value[key]
+                if hasattr(kind, "key") and isinstance(inner, dict):
+                    _count_masks(kind.value, list(inner.values()))
+                else:
+                    _count_masks(getattr(kind, "message", None) or getattr(kind, "element", None), inner)
+
+
+def _fill(message: Any, value: Any, depth: int, lenient: bool) -> None:
+    if depth <= 0:
+        raise Invalid("nested too deeply")
+    described = message.DESCRIPTOR
+    name = _SPECIAL.get(described.full_name)
+    if name is None or (name == "FieldMask" and isinstance(value, Mapping)):
+        _fill_fields(message, _object(value), depth, lenient)
+    elif name == "Any":
+        _fill_any(message, dict(_object(value)), depth, lenient)
+    elif name == "Timestamp":
+        message.seconds, message.nanos = json_values.read_timestamp(value)
+    elif name == "Duration":
+        message.seconds, message.nanos = json_values.read_duration(value)
+    elif name == "FieldMask":
+        message.paths.extend(json_values.read_field_mask(value))
+    elif name == "Value":
+        chosen = next((field for kind, field in _VALUE_FIELDS if isinstance(value, kind)), "number_value")
+        _set(message, described.fields_by_name[chosen], value, depth, lenient)
+    else:
+        _set(message, described.fields[0], value, depth, lenient)
+
+
+def _object(value: Any) -> Mapping[Any, Any]:
+    if not isinstance(value, Mapping):
+        raise unexpected("an object", value)
+    return value
+
+
+@lru_cache(maxsize=4_096)
+def _fields(described: Any) -> dict[str, Any]:
+    return {**described.fields_by_name, **{field.json_name: field for field in described.fields}}
+
+
+def _extension(described: Any, key: Any) -> Any:
+    known = described.file.pool.FindAllExtensions(described) if str(key).startswith("[") else ()
+    return next((each for each in known if key == f"[{each.full_name}]"), None)
+
+
+def _is_repeated(field: Any) -> bool:
+    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
+
+
+def _takes_null(field: Any) -> bool:
+    return getattr(field.message_type or field.enum_type, "full_name", "") in _NULLABLE
+
+
+def _fill_fields(message: Any, found: Mapping[Any, Any], depth: int, lenient: bool) -> None:
+    fields, seen = _fields(message.DESCRIPTOR), set()
+    for key, value in found.items():
+        if (field := fields.get(key) or _extension(message.DESCRIPTOR, key)) is None:
+            if lenient:
+                continue
+            raise Invalid(f"unknown field {key!r:.80}", UnknownFieldError)
+        if field.number in seen:
+            raise Invalid(f"the field {field.json_name} is given twice, under different names")
+        seen.add(field.number)
+        if value is None and (_is_repeated(field) or not _takes_null(field)):
+            continue
+        oneof = field.containing_oneof
+        other = oneof and message.WhichOneof(oneof.name)
+        try:
+            _set(message, field, value, depth, lenient)
+        except Invalid as error:
+            error.within(f".{field.json_name}")
+            raise
+        if other and other != message.WhichOneof(oneof.name):
+            raise Invalid(f"{other} and {field.name} are both set, and are members of the oneof {oneof.name}")
+
+
+def _set(message: Any, field: Any, value: Any, depth: int, lenient: bool) -> None:
+    repeated, inner = _is_repeated(field), field.message_type
+    if repeated or inner is not None:
+        target = message.Extensions[field] if field.is_extension else getattr(message, field.name)
+        if not repeated:
+            target.SetInParent()
+            _fill(target, value, depth - 1, lenient)
+        elif inner is not None and inner.GetOptions().map_entry:
+            _fill_map(target, inner, _object(value), depth, lenient)
+        else:
+            _fill_list(target, field, value, depth, lenient)
+    elif (scalar := _scalar(field, value, lenient)) is not None:
+        if field.is_extension:
+            message.Extensions[field] = scalar
+        else:
+            setattr(message, field.name, scalar)
+
+
+def _fill_list(target: Any, field: Any, values: Any, depth: int, lenient: bool) -> None:
+    if not isinstance(values, (list, tuple)):
+        raise unexpected("an array", values)
+    for position, value in enumerate(values):
+        try:
+            if field.message_type is not None:
+                _fill(target.add(), value, depth - 1, lenient)
+            elif (scalar := _scalar(field, value, lenient)) is not None:
+                target.append(scalar)
+        except Invalid as error:
+            error.within(f"[{position}]")
+            raise
+
+
+def _fill_map(target: Any, entry: Any, values: Mapping[Any, Any], depth: int, lenient: bool) -> None:
+    (key_field, field), seen = entry.fields, set()
+    for text, value in values.items():
+        try:
+            seen.add(key := read_key(_SCALARS[key_field.type], text))
+            if field.message_type is not None:
+                _fill(target[key], value, depth - 1, lenient)
+            elif (scalar := _scalar(field, value, lenient)) is not None:
+                target[key] = scalar
+        except Invalid as error:
+            error.within(f"[{text!r:.80}]")
+            raise
+    if len(seen) != len(values):
+        raise Invalid("two keys of a map field convert to the same value")
+
+
+def _scalar(field: Any, value: Any, lenient: bool) -> Any:
+    """Return a scalar or the number of an enum value; None for an unknown one that is to be ignored."""
+    if (enum := field.enum_type) is None:
+        return read_scalar(_SCALARS[field.type], False, value)
+    if value is None and _takes_null(field):
+        return 0
+    if not isinstance(value, str) or value.lstrip("-").isdigit():
+        number = read_scalar("enum", False, value)
+        if number in enum.values_by_number or not enum.is_closed:
+            return number
+    elif value.isidentifier() and value in enum.values_by_name:
+        return enum.values_by_name[value].number
+    if lenient:
+        return None
+    raise Invalid(f"{value!r:.80} is not a value of the enum {enum.name}")
+
+
+def _fill_any(message: Any, rest: dict[Any, Any], depth: int, lenient: bool) -> None:
+    if not rest:
+        return
+    url = rest.pop("@type", None)
+    if not isinstance(url, str) or "/" not in url or not url.isprintable():
+        raise unexpected('a type URL in "@type"', url)
+    try:
+        described = message.DESCRIPTOR.file.pool.FindMessageTypeByName(url.rpartition("/")[2])
+    except KeyError:
+        raise Invalid(f"cannot unpack the unregistered type {url!r:.200}", UnknownTypeError) from None
+    special = described.full_name in _SPECIAL
+    if special and ("value" not in rest or (len(rest) > 1 and not lenient)):
+        raise Invalid(f'an Any with a {described.name} has the keys "@type" and "value"')
+    cls = import_module("google.protobuf.message_factory").GetMessageClass(described)
+    packed = read_foreign(cls, rest["value"] if special else rest, depth - 1, ignore_unknown=lenient)
+    message.type_url, message.value = url, packed.SerializeToString()
