@@ -13,6 +13,17 @@ async function addClients(page) {
 }
 
 const scenarios = {
+  async login(page) {
+    await page.goto(`${server}/healthz`);
+    await page.evaluate(() => { document.cookie = 'odd={"ä": 1}'; });
+    await page.goto(`${server}/v1/notes/login`);
+    return page.evaluate(async () => ({
+      protocol: performance.getEntriesByType("navigation")[0].nextHopProtocol,
+      path: location.pathname,
+      cookies: (await (await fetch("/v1/notes/me", { method: "POST" })).json()).labels,
+      visible: document.cookie.includes("session"),
+    }));
+  },
   async clients(page) {
     await addClients(page);
     return page.evaluate((given) => callAll(...given), [server, [...readFileSync(argument)]]);
@@ -40,7 +51,7 @@ const scenarios = {
 (async () => {
   const browser = await chromium.launch({ executablePath, args: OFFLINE });
   try {
-    const page = await browser.newPage({ viewport: { width: 800, height: 480 } });
+    const page = await browser.newPage({ ignoreHTTPSErrors: true, viewport: { width: 800, height: 480 } });
     await page.goto(`${url}/?server=${server}`);
     console.log(JSON.stringify(await scenarios[scenario](page)));
   } finally {

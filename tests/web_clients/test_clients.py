@@ -3,6 +3,7 @@
 They run in a network namespace with loopback alone, because a browser contacts its maker's hosts.
 """
 
+import http.client
 import json
 import os
 import shutil
@@ -14,13 +15,17 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import anyio
 import pytest
 
 from orbit_net.cli import main
 from orbit_net.compiler.frontend import read_protos
 from orbit_net.compiler.frontend.wire import delimited
 from orbit_net.compiler.inputs import find_inputs
+from orbit_net.server import Server
+from support.certificates import Site
 from support.etcd_server import free_ports
+from support.web import files as files_service
 
 pytestmark = pytest.mark.slow
 
@@ -142,6 +147,53 @@ def test_a_page_of_another_origin_changes_nothing(server, page):
     sent = browse("foreign", page.replace("localhost", "127.0.0.1"), server, str(book["id"]))
     assert sent == [False, True, True] * 2 + [True, False]  # the browser stops only those that need a preflight
     assert curl(f"{server}/v1/books") == {"books": [book]}
+
+
+@pytest.mark.anyio
+async def test_chromium_logs_in_with_several_cookies_over_tls(page, tmp_path):
+    def login(call):
+        if call.http.url.endswith("/login"):
+            call.http.set_cookie("theme", "dark", httponly=False)
+            call.http.set_cookie("__Host-session", "Zoë; 1")
+            call.http.add_header("location", "/v1/notes/me")
+            call.http.status = 302
+
+    async with Server([files_service(login)], web=True, tls=Site(tmp_path).for_server()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        seen = await anyio.to_thread.run_sync(browse, "login", page, f"https://{target}")
+    cookies = {"odd": '{"ä": 1}', "theme": "dark", "__Host-session": "Zoë; 1"}
+    assert seen == {"protocol": "h2", "path": "/v1/notes/me", "cookies": cookies, "visible": False}
+
+
+def first_bytes_through_nginx(upstream, folder, requests):
+    [port] = free_ports(1)
+    paths = "".join(f"{name}_temp_path {folder};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    site = f"listen 127.0.0.1:{port}; location / {{ proxy_pass http://{upstream}; }}"
+    process = f"user root; daemon off; master_process off; pid {folder}/pid; error_log stderr notice; events {{}}"
+    (folder / "nginx.conf").write_text(f"{process} http {{ access_log off; {paths} server {{ {site} }} }}")
+    command = [program("nginx", "/usr/sbin/nginx"), "-e", "stderr", "-c", folder / "nginx.conf"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as nginx:
+        try:
+            assert any(": nginx/" in line for line in nginx.stderr)  # it logs its version once it listens
+            for request in requests:
+                connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+                connection.request(*request)
+                yield connection.getresponse().read(5)
+                connection.close()
+        finally:
+            nginx.kill()
+
+
+@pytest.mark.anyio
+async def test_streams_arrive_at_once_behind_a_default_nginx(tmp_path):
+    body = b'\0\0\0\0\x12{"text":"forever"}'
+    requests = [("GET", "/v1/watch/forever"), ("GET", "/v1/watch/forever?$alt=json")]
+    kinds = ("application/connect+json", "application/grpc-web+json")
+    requests += [("POST", "/files.Files/Watch", body, {"content-type": kind}) for kind in kinds]
+    async with Server([files_service()], web=True) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        seen = await anyio.to_thread.run_sync(list, first_bytes_through_nginx(target, tmp_path, requests))
+    assert seen == [b"data:", b'[{"te', body[:5], body[:5]]
 
 
 def test_the_page_of_the_example_adds_and_shows_books(server, page):
