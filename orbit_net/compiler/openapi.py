@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._rpc.server.web.bindings import bindings_of
 from orbit_net._rpc.server.web.openapi import GENERATOR, document
@@ -18,21 +18,49 @@ from .frontend.writer import serialize
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from orbit_net._rpc.server.web.schema import Method
+
+    from .frontend.tree import File
     from .inputs import Inputs
 
 
-def openapi_text(inputs: Inputs) -> str:
-    """Return the document as JSON. Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation."""
-    parsed, schema, methods = read_files(inputs), ApiSchema(), []
-    for file in parsed:
-        declared = schema.add([serialize(file, source_info=False)])
-        if file.name in inputs.names:
-            methods += [method for method in declared if not is_closed(WebSettings(), method.path)]
+def openapi_text(inputs: Inputs, patch: Path | None = None) -> str:
+    """Return the document as JSON, changed by the merge patch in the file ``patch``.
+
+    Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation.
+    """
+    parsed = read_files(inputs)
+    schema, methods = _described(inputs, parsed)
     schema.comments = comments_by_name(parsed)
     bindings, errors = bindings_of(schema, methods)
     if errors:
         raise CompileError(*(Mistake(f"invalid google.api.http route of {error}") for error in errors))
-    return json.dumps(document(schema, methods, bindings), indent=2, ensure_ascii=False) + "\n"
+    written = document(schema, methods, bindings, {} if patch is None else _read_patch(patch))
+    return json.dumps(written, indent=2, ensure_ascii=False) + "\n"
+
+
+def route_errors(inputs: Inputs) -> list[str]:
+    """Return a message for each route that a server would ignore: it is invalid, or cannot be told from another."""
+    return bindings_of(*_described(inputs, read_files(inputs)))[1]
+
+
+def _described(inputs: Inputs, parsed: list[File]) -> tuple[ApiSchema, list[Method]]:
+    schema, methods = ApiSchema(), []
+    for file in parsed:
+        declared = schema.add([serialize(file, source_info=False)])
+        if file.name in inputs.names:
+            methods += [method for method in declared if not is_closed(WebSettings(), method.path)]
+    return schema, methods
+
+
+def _read_patch(path: Path) -> dict[str, Any]:
+    try:
+        patch = json.loads(path.read_bytes())
+    except (OSError, ValueError) as error:
+        raise CompileError(Mistake(f"cannot be read as JSON: {error}", str(path))) from error
+    if not isinstance(patch, dict):
+        raise CompileError(Mistake("must contain a JSON object", str(path)))
+    return patch
 
 
 def is_current(text: str, path: Path) -> bool:

@@ -33,9 +33,10 @@ class EnumDescriptor(betterproto2.Message):
 
 @dataclass(eq=False, repr=False)
 class FieldOptions(betterproto2.Message):
-    """``google.protobuf.FieldOptions``."""
+    """``google.protobuf.FieldOptions``, with the extension ``google.api.field_behavior``."""
 
     deprecated: bool = betterproto2.field(3, betterproto2.TYPE_BOOL)
+    field_behavior: list[int] = betterproto2.field(1_052, betterproto2.TYPE_INT32, repeated=True)
 
 
 @dataclass(eq=False, repr=False)

@@ -75,8 +75,12 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
     parser.add_argument(
         "--module", default="services", metavar="NAME", help="the module of stubs in each package (default: services)"
     )
+    parser.add_argument("--openapi", type=Path, metavar="FILE", help="also write the OpenAPI document, as JSON")
     parser.add_argument(
-        "--openapi", type=Path, metavar="FILE", help="also write the OpenAPI document of the unary methods, as JSON"
+        "--openapi-patch",
+        type=Path,
+        metavar="FILE",
+        help="a JSON merge patch for that document, such as its title and security schemes",
     )
     parser.add_argument(
         "--prune", action="store_true", help="remove all generated code in --out that is not from this run's protos"
@@ -119,6 +123,8 @@ def run(options: argparse.Namespace) -> int:
     name = Path(os.path.abspath(options.out)).name
     if options.style == "grpcio" and options.module != "services":
         return _report(["orbit-net gen: --module does not apply to --style grpcio"])
+    if options.openapi_patch is not None and options.openapi is None:
+        return _report(["orbit-net gen: --openapi-patch needs --openapi"])
     if options.style == "native" and not options.on_path and (not name.isidentifier() or keyword.iskeyword(name)):
         text = f"Python cannot import a package called {name!r}; choose another --out, or add --on-path"
         return _report([f"orbit-net gen: {text}"])
@@ -131,6 +137,8 @@ def run(options: argparse.Namespace) -> int:
         inputs = _inputs(options)
         files, renames = _generate(inputs, options)
         document = _new_document(inputs, options)
+        if options.openapi is None:
+            _warn_of_routes(inputs)
         status = _check(files, inputs, options) if options.check else _write(files, inputs, options)
         if not options.check:
             _report(f"note: {line}" for line in sorted(renames))
@@ -170,13 +178,23 @@ def _generate(inputs: Inputs, options: argparse.Namespace) -> tuple[Mapping[str,
     return generate_into(inputs, parameters, None if options.prune else options.out)
 
 
+def _warn_of_routes(inputs: Inputs) -> None:
+    """Report invalid REST routes. They are no errors without --openapi, because the code still works for gRPC."""
+    # The check compiles the protos again, so it is skipped unless one has routes.
+    sources = (path.read_bytes() for path in map(inputs.path_of, inputs.names) if path is not None)
+    if any(b"google/api/annotations.proto" in source for source in (*sources, *inputs.descriptors.values())):
+        from orbit_net.compiler.openapi import route_errors  # noqa: PLC0415
+
+        _report(f"warning: invalid google.api.http route of {error}" for error in route_errors(inputs))
+
+
 def _new_document(inputs: Inputs, options: argparse.Namespace) -> str | None:
     """Return the OpenAPI document, if one is wanted and its file does not have it yet."""
     if options.openapi is None:
         return None
     from orbit_net.compiler.openapi import is_current, openapi_text  # noqa: PLC0415
 
-    text = openapi_text(inputs)
+    text = openapi_text(inputs, options.openapi_patch)
     return None if is_current(text, options.openapi) else text
 
 

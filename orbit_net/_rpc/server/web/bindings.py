@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.codec.descriptor import IDEMPOTENT
+from orbit_net._rpc.server.web.masks import Update, update_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from orbit_net._rpc.codec.descriptor import HttpRule
     from orbit_net._rpc.server.web.schema import ApiSchema, Field, Method
@@ -21,6 +22,7 @@ _SEGMENT: Final = rf"(?:\*\*?|{_LITERAL})"
 _PART: Final = re.compile(rf"/(?:({_SEGMENT})|\{{([\w.]+)(?:=({_SEGMENT}(?:/{_SEGMENT})*))?\}})", re.ASCII)
 _TEMPLATE: Final = re.compile(rf"(?P<path>(?:{_PART.pattern})+|/)(?P<verb>:{_LITERAL})?", re.ASCII)
 _HTTP_METHOD: Final = re.compile(r"\*|[A-Z-]+")
+_ESCAPE: Final = re.compile(r"%[2-7][0-9A-Fa-f]")
 _PATTERNS: Final = {"*": "/[^/]+", "**": "(?:/.*)?"}
 
 
@@ -44,6 +46,8 @@ class Binding:
         pattern: Matches a raw path. It has a group for each variable, which includes the leading slash.
         has_body: Whether the request has a body: the field ``body``, or else the whole message.
         response_body: The field of the reply that is the response, or None for the whole message.
+        update: The update mask of a PATCH route, or None.
+        is_main: Whether the route is the rule itself, and not one of its ``additional_bindings``.
     """
 
     method: Method
@@ -55,6 +59,8 @@ class Binding:
     has_body: bool
     body: Field | None
     response_body: Field | None
+    update: Update | None
+    is_main: bool
 
     def allows(self, http_method: str) -> bool:
         """Return whether a request with this HTTP method may use the route."""
@@ -66,10 +72,41 @@ class Binding:
         return self.http_method in (http_method, "*")
 
     @property
-    def rank(self) -> tuple[bool, list[int], bool]:
+    def shape(self) -> tuple[str, ...]:
+        """The segments, in a form that is equal for templates that match the same paths: ``*/**`` becomes ``**/*``."""
+        return tuple(re.sub(r"((?:/\*)+)(/\*\*)", r"\2\1", "/".join(("", *self.segments))).split("/")[1:])
+
+    @property
+    def rank(self) -> tuple[bool, list[int], bool, bool]:
         """The sort key that puts the more specific of two matching routes first."""
-        kinds = [WILDCARDS.index(each) + 1 if each in WILDCARDS else 0 for each in self.segments]
-        return not self.verb, kinds, self.http_method == "*"
+        kinds = [WILDCARDS.index(each) + 1 if each in WILDCARDS else 0 for each in self.shape]
+        if "**" in self.segments:
+            # The segments after ** are aligned with the end of the path, and are compared from there.
+            at = self.shape.index("**")
+            kinds = [*kinds[: at + 1], *reversed(kinds[at:])]
+        return not self.verb, kinds, self.http_method == "*", self.http_method != "HEAD"
+
+
+def matches(ranked: Iterable[Binding], path: str) -> Iterator[tuple[Binding, Sequence[str]]]:
+    """Yield the routes of a raw path for any HTTP method, each with the raw text of its variables."""
+    path, verb = _normalized(path), ""
+    for binding in ranked:
+        # DELETE /books/1:archive has the wrong HTTP method. It does not delete a book called "1:archive".
+        if verb and not binding.verb:
+            return
+        if found := binding.pattern.fullmatch(path):
+            verb = binding.verb
+            yield binding, found.groups()
+
+
+def _normalized(path: str) -> str:
+    """Decode the escapes of unreserved characters, which do not change a path (RFC 3986 §6.2.2.2)."""
+
+    def decode(escape: re.Match[str]) -> str:
+        character = chr(int(escape[0][1:], 16))
+        return character if character.isalnum() or character in "-._~" else escape[0]
+
+    return _ESCAPE.sub(decode, path)
 
 
 def bindings_of(
@@ -79,7 +116,7 @@ def bindings_of(
 
     Methods that stream their requests have no routes.
     """
-    found = {(each.http_method, each.segments, each.verb): each for each in known}
+    found = {(each.http_method, each.shape, each.verb): each for each in known}
     errors = []
     for method in methods:
         if (first := method.options.http) is None or method.client_streaming:
@@ -87,12 +124,33 @@ def bindings_of(
         for rule in (first, *first.additional_bindings):
             try:
                 binding = _binding(schema, method, rule)
-                other = found.setdefault((binding.http_method, binding.segments, binding.verb), binding)
+                other = found.setdefault((binding.http_method, binding.shape, binding.verb), binding)
                 if other is not binding:
                     errors.append(f"{method.name}: {other.method.name} already has the route {' '.join(_route(rule))}")
             except ValueError as error:
                 errors.append(f"{method.name}: {error}")
+    for key, binding in list(found.items()):
+        if winners := _shadowing(binding, found.values()):
+            route = f"{binding.http_method} /{'/'.join(binding.segments)}{binding.verb}"
+            errors.append(f"{binding.method.name}: every request for {route} goes to {' or '.join(sorted(winners))}")
+            del found[key]
     return list(found.values()), errors
+
+
+def _shadowing(binding: Binding, bindings: Iterable[Binding]) -> set[str]:
+    """Return the methods whose more specific routes together take all paths of a route; none if it is reachable."""
+    if "**" not in binding.segments:
+        return set()
+    similar = (each for each in bindings if (each.http_method, each.verb) == (binding.http_method, binding.verb))
+    ranked, winners = sorted(similar, key=lambda each: each.rank), set()
+    # Only a wildcard matches the segment "*", so one path of each length stands for all.
+    for count in range(max(len(each.segments) for each in ranked) + 2):
+        path = "/".join(("", *binding.segments)).replace("/**", "/*" * count) or "/"
+        winner, _ = next(matches(ranked, path + binding.verb))
+        if winner is binding:
+            return set()
+        winners.add(winner.method.name)
+    return winners
 
 
 def _route(rule: HttpRule) -> tuple[str, str]:
@@ -106,7 +164,7 @@ def _binding(schema: ApiSchema, method: Method, rule: HttpRule) -> Binding:
     http_method, template = _route(rule)
     if not _HTTP_METHOD.fullmatch(http_method):
         raise ValueError("the rule has no HTTP method")
-    if (parsed := _TEMPLATE.fullmatch(template)) is None:
+    if (parsed := _TEMPLATE.fullmatch(_normalized(template))) is None:
         raise ValueError(f"{template!r} is not a path template such as '/v1/{{name=books/*}}:verb'")
     if template == method.path and (http_method, rule.body, rule.response_body) != ("POST", "*", ""):
         raise ValueError(f"{template} is the method's own path, which the Connect protocol uses")
@@ -129,6 +187,7 @@ def _binding(schema: ApiSchema, method: Method, rule: HttpRule) -> Binding:
     if segments.count("**") > 1:
         raise ValueError(f"{template} has more than one **")
     verb = parsed["verb"] or ""
+    body, bound = _top_level(schema, method.request, "body", rule.body), [each.fields[0] for each in variables]
     return Binding(
         method=method,
         http_method=http_method,
@@ -137,8 +196,10 @@ def _binding(schema: ApiSchema, method: Method, rule: HttpRule) -> Binding:
         variables=tuple(variables),
         pattern=re.compile((pattern or "/") + re.escape(verb)),
         has_body=bool(rule.body),
-        body=_top_level(schema, method.request, "body", rule.body),
+        body=body,
         response_body=_top_level(schema, method.reply, "response_body", rule.response_body),
+        update=update_of(schema, method.request, body, bound) if http_method == "PATCH" and rule.body else None,
+        is_main=rule is method.options.http,
     )
 
 

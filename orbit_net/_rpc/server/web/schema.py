@@ -27,6 +27,11 @@ _TYPES: Final = (
     *("bytes", "uint32", "enum", "sfixed32", "sfixed64", "sint32", "sint64"),
 )
 """The names of ``FieldDescriptorProto.Type``, by number. A group counts as a message."""
+_BEHAVIORS: Final = (
+    *("OPTIONAL", "REQUIRED", "OUTPUT_ONLY", "INPUT_ONLY", "IMMUTABLE", "UNORDERED_LIST", "NON_EMPTY_DEFAULT"),
+    "IDENTIFIER",
+)
+"""The names of ``google.api.FieldBehavior``, from the number 1 on."""
 _REQUIRED: Final = 2
 _REPEATED: Final = 3
 _STRUCTURED: Final = frozenset({"Any", "ListValue", "Struct", "Value"})
@@ -39,18 +44,31 @@ class Field:
     """A field of a message.
 
     ``type`` is the name of a scalar type, "enum" or "message". For the last two, ``target`` is the type's full name.
-    For a map they describe the values. ``oneof`` is the name of the field's oneof, or "".
+    For a map they describe the values, and ``key_type`` the keys. ``oneof`` is the name of the field's oneof, or "".
+    ``behaviors`` has the names of its ``google.api.field_behavior``.
     """
 
     name: str
     json_name: str
+    number: int
     type: str
     target: str
     repeated: bool
-    is_map: bool
+    key_type: str
     required: bool
     oneof: str
     deprecated: bool
+    behaviors: tuple[str, ...]
+
+    @property
+    def is_map(self) -> bool:
+        """Whether the field is a map."""
+        return bool(self.key_type)
+
+    @property
+    def is_mask(self) -> bool:
+        """Whether the field is a single ``FieldMask``."""
+        return special(self.target) == "FieldMask" and not self.repeated
 
     @property
     def has_fields(self) -> bool:
@@ -121,16 +139,20 @@ class ApiSchema:
         described = self._messages.get(message)
         return [] if described is None else [self._field(described, each) for each in described.field]
 
+    def field(self, message: str, name: str) -> Field | None:
+        """Return the field that has a proto or JSON name, or None. A type with a special JSON form has no fields."""
+        if message not in self._fields:
+            fields = () if special(message) else self.fields(message)
+            self._fields[message] = {key: each for each in fields for key in (each.name, each.json_name)}
+        return self._fields[message].get(name)
+
     def resolve(self, message: str, path: str) -> tuple[Field, ...] | None:
         """Return the fields along a dotted path of proto or JSON names, or None if there is no such field."""
         found: list[Field] = []
         for name in path.split("."):
             if found and not found[-1].has_fields:
                 return None
-            if message not in self._fields:
-                fields = () if special(message) else self.fields(message)
-                self._fields[message] = {key: each for each in fields for key in (each.name, each.json_name)}
-            if (field := self._fields[message].get(name)) is None:
+            if (field := self.field(message, name)) is None:
                 return None
             found.append(field)
             message = field.target
@@ -140,16 +162,19 @@ class ApiSchema:
         entry = self._messages.get(field.type_name[1:])
         value = entry.field[1] if entry is not None and entry.options is not None and entry.options.map_entry else field
         in_oneof = field.oneof_index is not None and not field.proto3_optional
+        behaviors = () if field.options is None else field.options.field_behavior
         return Field(
             name=field.name,
             json_name=field.json_name or camel_case(field.name),
+            number=field.number,
             type=_TYPES[value.type],
             target=value.type_name[1:],
             repeated=field.label == _REPEATED,
-            is_map=value is not field,
+            key_type="" if entry is None or value is field else _TYPES[entry.field[0].type],
             required=field.label == _REQUIRED,
             oneof=message.oneof_decl[field.oneof_index or 0].name if in_oneof else "",
             deprecated=field.options is not None and field.options.deprecated,
+            behaviors=tuple(name for number, name in enumerate(_BEHAVIORS, 1) if number in behaviors),
         )
 
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import unquote
 
-from orbit_net._rpc.codec.failures import ParseError
+from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.codec.json_values import Invalid, write_field_mask
 from orbit_net._rpc.server.web.json_codec import dump_json
-from orbit_net._rpc.server.web.schema import special
+from orbit_net._rpc.server.web.masks import implied_paths, masks_in, read_paths, serialized
+from orbit_net._rpc.server.web.parameters import assign, lookup, merge, read_query, read_value, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.web.schema import ApiSchema, Field
 
 _ESCAPED_SLASH: Final = re.compile(r"%(?=2[Ff])")
-_BOOLEANS: Final = {"true": True, "false": False}
+_BINARY: Final = MessageCodec()
 
 
 class RestCodec:
@@ -42,6 +44,8 @@ class RestCodec:
         self._binding = binding
         self._captured = captured
         self._query = query
+        self._masks = b""
+        """The request's masks that have no JSON form, in the binary format."""
 
     def encode(self, message: Any, message_type: Any) -> bytes:
         """Return the JSON of ``message``, or of the route's ``response_body``."""
@@ -62,60 +66,37 @@ class RestCodec:
     def decode(self, data: bytes, message_type: Any) -> Any:
         """Return the request message with the body ``data``. Raises as :meth:`JsonCodec.decode` does."""
         body = self._binding.body
-        return self._json.decode(data or (b"{}" if body is None else b"null"), message_type, self._complete)
+        message = self._json.decode(data or (b"{}" if body is None else b"null"), message_type, self._complete)
+        masks, self._masks = self._masks, b""
+        return _BINARY.decode(_BINARY.encode(message, message_type) + masks, message_type) if masks else message
 
     def _complete(self, body: Any) -> Any:
-        """Return the JSON value of the whole request. The path overrides the body and the query."""
-        binding = self._binding
+        """Return the JSON value of the whole request. The path overrides the body; the query must agree with both."""
+        schema, binding = self._schema, self._binding
+        request, update = binding.method.request, binding.update
         message = body if binding.body is None else {} if body is None else {binding.body.json_name: body}
-        if self._query and (binding.body is not None or not binding.has_body):
-            self._add_query(message)
+        query = read_query(schema, request, self._query) if self._query else {}
+        implied: set[str] = set()
+        if update is not None and all(lookup(each, [update.mask]) in (None, "") for each in (message, query)):
+            for each in (message, query):
+                implied |= implied_paths(schema, update, lookup(each, update.resource))
         for variable, raw in zip(binding.variables, self._captured, strict=True):
             # A variable of several segments keeps its escaped slashes, which would otherwise look like separators.
             text = raw[1:] if variable.segments == ("*",) else _ESCAPED_SLASH.sub("%25", raw[1:])
-            _assign(message, variable.fields, self._value(variable.fields[-1], unquote(text, "latin-1")))
+            field = variable.fields[-1]
+            text = utf8(unquote(text, "latin-1"), f"the value of {field.name}")
+            assign(message, variable.fields, read_value(schema, field, text))
+        for fields in masks_in(schema, request, query):
+            described = update.message if update is not None and fields == (update.mask,) else ""
+            self._set_mask(query, fields, list(read_paths(schema, described, lookup(query, fields))))
+        merge(schema, request, message, query)
+        if update is not None and implied:
+            self._set_mask(message, [update.mask], sorted(implied))
         return message
 
-    def _add_query(self, message: dict[str, Any]) -> None:
-        binding = self._binding
-        values: dict[tuple[Field, ...], list[Any]] = {}
-        for name, text in parse_qsl(self._query.decode("latin-1"), keep_blank_values=True, encoding="latin-1"):
-            fields = self._schema.resolve(binding.method.request, name)
-            # Unknown parameters are ignored, as unknown fields are.
-            if fields is None or fields[0] == binding.body:
-                continue
-            if not fields[-1].is_text:
-                raise ParseError(f"the query parameter {name[:80]} names a message or a map, which a URL cannot hold")
-            given = values.setdefault(fields, [])
-            if given and not fields[-1].repeated:
-                raise ParseError(f"the query parameter {name[:80]} is given twice, and its field is not repeated")
-            given.append(self._value(fields[-1], text))
-        for fields, given in values.items():
-            _assign(message, fields, given if fields[-1].repeated else given[0])
-
-    def _value(self, field: Field, octets: str) -> Any:
-        """Return the JSON value of a field in a URL. Each character of ``octets`` stands for one byte."""
+    def _set_mask(self, message: Any, fields: Sequence[Field], paths: list[str]) -> None:
         try:
-            text = octets.encode("latin-1").decode()
-        except UnicodeDecodeError:
-            raise ParseError(f"the value of {field.name} in the URL is not UTF-8") from None
-        if field.type == "bool" or special(field.target) == "BoolValue":
-            return _BOOLEANS.get(text, text)
-        if field.type == "enum" and text not in self._schema.enums.get(field.target, ()):
-            # In a body an unknown name is ignored. Here that would silently drop a filter or address another resource.
-            if not re.fullmatch(r"-?[0-9]{1,10}", text):
-                raise ParseError(f"{field.name}: {text!r:.80} is not a value of the enum {field.target}")
-            return int(text)
-        return text
-
-
-def _assign(message: Any, fields: Sequence[Field], value: Any) -> None:
-    """Set a nested field in a JSON value, which may already have it under either of its names."""
-    for depth, field in enumerate(fields, 1):
-        if not isinstance(message, dict):
-            raise ParseError(f"expected a JSON object for the message that has the field {field.name}")
-        present = message.pop(field.name, None)
-        present = message.get(field.json_name, present)
-        inner = value if depth == len(fields) else {} if present is None else present
-        message[field.json_name] = inner
-        message = inner
+            assign(message, fields, write_field_mask(paths))
+        except Invalid:  # lowerCamelCase cannot express a name such as address_line_1
+            assign(message, fields, "")
+            self._masks += serialized(fields, paths)

@@ -1,0 +1,106 @@
+"""The field masks of REST calls: those in a query, and the update mask that a PATCH implies (AIP-134)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from betterproto2 import encode_varint
+
+from orbit_net._rpc.codec.failures import ParseError
+from orbit_net._rpc.codec.functions import DEPTH
+from orbit_net._rpc.codec.json_values import read_field_mask
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from orbit_net._rpc.server.web.schema import ApiSchema, Field
+
+_OPTIONS: Final = ("allow_missing", "etag", "request_id", "validate_only")
+"""The standard fields of an update request that are not part of its resource."""
+
+
+@dataclass(frozen=True, slots=True)
+class Update:
+    """The update ``mask`` of a request, whose paths name fields of ``message``.
+
+    ``resource`` has the request's field with that message. It is empty if the message is the request itself.
+    """
+
+    mask: Field
+    message: str
+    resource: tuple[Field, ...]
+
+
+def update_of(schema: ApiSchema, request: str, body: Field | None, bound: Sequence[Field]) -> Update | None:
+    """Return the update mask of a PATCH route, if it has one. ``bound`` has the first field of each path variable."""
+    fields = schema.fields(request)
+    masks = [each for each in fields if each.is_mask and each.name not in ("read_mask", "response_mask")]
+    masks = [each for each in masks if each.name == "update_mask"] or masks
+    if len(masks) != 1:
+        return None
+    if body is None:
+        others = [each for each in fields if not (each.is_mask or each in bound or each.name in _OPTIONS)]
+        candidates = {each for each in bound if each.has_fields} or set(others)
+        if len(candidates) != 1 or not (body := candidates.pop()).has_fields:
+            return Update(masks[0], request, ())
+    return Update(masks[0], body.target, (body,)) if body.has_fields else None
+
+
+def implied_paths(schema: ApiSchema, update: Update, resource: Any) -> set[str]:
+    """Return the paths of the fields in the JSON of a resource. Raises :class:`ParseError`."""
+    paths = set(_leaves(schema, update.message, resource, ()))
+    if update.resource:
+        return paths
+    return paths.difference(_OPTIONS, (each.name for each in schema.fields(update.message) if each.is_mask))
+
+
+def _leaves(schema: ApiSchema, message: str, value: Any, outer: tuple[str, ...]) -> Iterator[str]:
+    if not isinstance(value, dict) or len(outer) > DEPTH:
+        return  # the JSON reader reports it
+    for name, inner in value.items():
+        if (field := schema.field(message, name)) is None:
+            continue
+        if field.has_fields and inner:
+            yield from _leaves(schema, field.target, inner, (*outer, field.name))
+            continue
+        if field.type == "enum":
+            # The JSON reader skips an unknown name, and the mask would then clear the field.
+            for each in inner.values() if isinstance(inner, dict) else inner if isinstance(inner, list) else [inner]:
+                if isinstance(each, str) and each not in schema.enums.get(field.target, ()):
+                    raise ParseError(f"{field.name}: {each!r:.80} is not a value of the enum {field.target}")
+        yield ".".join((*outer, field.name))
+
+
+def masks_in(schema: ApiSchema, message: str, query: dict[str, Any]) -> Iterator[tuple[Field, ...]]:
+    """Yield the fields that lead to each mask in a parsed query."""
+    for name, value in query.items():
+        field = schema.field(message, name)
+        assert field is not None
+        if field.is_mask:
+            yield (field,)
+        elif field.has_fields:
+            yield from ((field, *inner) for inner in masks_in(schema, field.target, value))
+
+
+def read_paths(schema: ApiSchema, message: str, text: str) -> Iterator[str]:
+    """Yield the paths of a mask of proto or JSON names. ``message`` is the one that it describes, or ""."""
+    for path in filter(None, map(str.strip, text.split(","))):
+        if fields := schema.resolve(message, path):
+            yield ".".join(field.name for field in fields)
+        else:
+            names, quote, key = path.partition("`")  # AIP-161 quotes the keys of maps
+            parts = (name if "_" in name else "".join(read_field_mask(name)) for name in names.split("."))
+            yield ".".join(parts) + quote + key
+
+
+def serialized(fields: Sequence[Field], paths: Iterable[str]) -> bytes:
+    """Return a message in the binary format that has only a mask, in the nested field ``fields``."""
+    data = b"".join(_delimited(1, path.encode()) for path in paths)
+    for field in reversed(fields):
+        data = _delimited(field.number, data)
+    return data
+
+
+def _delimited(number: int, data: bytes) -> bytes:
+    return encode_varint(number << 3 | 2) + encode_varint(len(data)) + data

@@ -1,0 +1,199 @@
+"""Converts the path variables and query parameters of a REST call to the JSON value of its request.
+
+Names and values may be spelled as common HTTP clients write them. A value in no known spelling is passed on unchanged,
+for the JSON reader to reject.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from dataclasses import replace
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import parse_qsl
+
+from orbit_net._rpc.codec.failures import ParseError
+from orbit_net._rpc.codec.fields import RANGES
+from orbit_net._rpc.codec.functions import DEPTH
+from orbit_net._rpc.codec.json_reader import load_json
+from orbit_net._rpc.server.web.schema import special
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._rpc.server.web.schema import ApiSchema, Field
+
+_HEAD: Final = re.compile(r"(\w*)[^.\[]*", re.ASCII)
+_STEP: Final = re.compile(r"\.([^.\[\]]+)|\[([^\[\]]*)\]")
+_BOOLEANS: Final = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
+_NOT_FINITE: Final = {"nan": "NaN"} | {
+    sign + name: f"{sign}Infinity" for sign in ("", "-") for name in ("inf", "infinity")
+}
+_NUMBER: Final = re.compile(r"(?:[+ ]|(-))?(?=\.?\d)(\d*)(?:(\.\d+)|\.)?([eE][+ -]?\d+)?", re.ASCII)
+_NANOSECONDS: Final = {"ns": 1, "us": 10**3, "µs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3_600 * 10**9}
+_TIME_SPAN: Final = re.compile(rf"(\d{{1,12}}(?:\.\d{{1,9}})?)({'|'.join(_NANOSECONDS)})", re.ASCII)
+_DURATION: Final = re.compile(rf"(-?)(?:{_TIME_SPAN.pattern}){{1,6}}", re.ASCII)
+_FREE_FORM: Final = ("Struct", "Value", "ListValue")
+
+
+def read_query(schema: ApiSchema, message: str, query: bytes) -> dict[str, Any]:
+    """Return the fields of ``message`` that a raw query sets, by JSON name. Raises :class:`ParseError`.
+
+    A parameter that starts with a field is applied or rejected. Others are ignored, as unknown fields are.
+    """
+    found: dict[str, Any] = {}
+    for name, octets in parse_qsl(query.decode("latin-1"), keep_blank_values=True, encoding="latin-1"):
+        head = _HEAD.match(name)
+        assert head is not None
+        first = head[0] if schema.field(message, head[0]) else head[1]
+        if (field := schema.field(message, first)) is None:
+            continue
+        try:
+            _check_depth(name)
+            rest, text = utf8(name[len(first) :], "a name"), utf8(octets, "its value")
+            found[field.json_name] = _updated(schema, field, found.get(field.json_name), rest, text)
+        except ParseError as error:
+            raise ParseError(f"invalid query parameter {name[:80]}: {error}") from None
+    return found
+
+
+def _check_depth(name: str) -> None:
+    if name.count(".") + name.count("[") >= DEPTH:
+        raise ParseError("it is nested too deeply")
+
+
+def _updated(schema: ApiSchema, field: Field, old: Any, rest: str, text: str) -> Any:
+    """Return the value ``old`` of a field, or a new one, with a parameter whose name continues with ``rest``."""
+    kind = special(field.target)
+    if field.is_map:
+        entry, entries = replace(field, key_type="", repeated=False), old or {}
+        # The key of a scalar may have dots: labels.example.com/tier.
+        key, rest = (rest[1:], "") if entry.is_text and rest.startswith(".") else _step(field, rest)
+        if field.key_type != "string":
+            key = str(_scalar(field.key_type, key)).lower()
+        entries[key] = _updated(schema, entry, entries.get(key), rest, text)
+        return entries
+    if field.repeated:
+        items = old or []
+        index, rest = _step(field, rest) if rest else ("", "")
+        if index == str(len(items)) or not (index or rest):
+            items.append(None)
+        elif not items or index != str(len(items) - 1):
+            raise ParseError(f"{field.name} is repeated, and its next index is [{len(items)}]")
+        items[-1] = _updated(schema, replace(field, repeated=False), items[-1], rest, text)
+        return items
+    if field.has_fields:
+        (name, rest), members = _step(field, rest), old or {}
+        if (inner := schema.field(field.target, name)) is None:
+            raise ParseError(f"{field.target} has no field {name!r:.80}")
+        members[inner.json_name] = _updated(schema, inner, members.get(inner.json_name), rest, text)
+        return members
+    if kind == "FieldMask" and re.fullmatch(r"(\.paths|\[paths\])?(\[\d*\])?", rest):
+        return f"{old},{text}" if old else text
+    if kind in _FREE_FORM and rest:
+        return _with_member(field, old, rest, text)
+    if rest and not (kind.endswith("Value") and rest in (".value", "[value]")):
+        raise ParseError(f"{field.name} takes one value, as in {field.name}=VALUE")
+    if old is not None:
+        raise ParseError(f"{field.name} is given twice")
+    return read_value(schema, field, text)
+
+
+def _with_member(field: Field, old: Any, rest: str, text: str) -> Any:
+    """Return free-form JSON with one more string."""
+    if not rest and old is None:
+        return text
+    if rest == "[]" and isinstance(old, list | None):
+        return [*(old or ()), text]
+    if rest in ("", "[]") or not isinstance(old, dict | None):
+        raise ParseError(f"a member of {field.name} is given twice")
+    (key, rest), members = _step(field, rest), old or {}
+    members[key] = _with_member(field, members.get(key), rest, text)
+    return members
+
+
+def _step(field: Field, rest: str) -> tuple[str, str]:
+    """Split ``.name`` or ``[name]`` from the start of ``rest``."""
+    if (step := _STEP.match(rest)) is None:
+        example = "[KEY]" if field.is_map else "[INDEX]" if field.repeated else ".FIELD"
+        raise ParseError(f"expected a name such as {field.name}{example}")
+    return step[1] or step[2], rest[step.end() :]
+
+
+def utf8(octets: str, subject: str) -> str:
+    """Decode a text in which each character stands for one byte. Raises :class:`ParseError`."""
+    try:
+        return octets.encode("latin-1").decode()
+    except UnicodeDecodeError:
+        raise ParseError(f"{subject} in the URL is not UTF-8") from None
+
+
+def read_value(schema: ApiSchema, field: Field, text: str) -> Any:
+    """Return the JSON value of a single field in a URL. Raises :class:`ParseError`."""
+    if field.type == "enum" and text not in schema.enums.get(field.target, ()):
+        # In a body an unknown name is ignored. Here that would silently drop a filter or address another resource.
+        if not re.fullmatch(r"-?[0-9]{1,10}", text):
+            raise ParseError(f"{field.name}: {text!r:.80} is not a value of the enum {field.target}")
+        return int(text)
+    kind = special(field.target)
+    if not field.is_text:
+        with suppress(ValueError):
+            if (value := load_json(dict, text)) is not None or kind == "Value":
+                return value
+        if kind != "Value":
+            raise ParseError(f"{field.name} takes a JSON object or array")
+    return _scalar(kind.removesuffix("Value").lower() or field.type, text)
+
+
+def _scalar(kind: str, text: str) -> Any:
+    # An unescaped plus sign arrives as a space.
+    if kind == "bool":
+        return _BOOLEANS.get(text.lower(), text)
+    if kind in RANGES or kind in ("float", "double"):
+        if (number := _NUMBER.fullmatch(text)) is None:
+            return _NOT_FINITE.get(text.lower().lstrip("+ "), text)
+        sign, whole, fraction, exponent = number.groups("")
+        return f"{sign}{whole.lstrip('0') or '0'}{fraction}{exponent.replace(' ', '+')}"
+    if kind == "bytes":
+        return text.replace(" ", "+")
+    if kind == "timestamp":
+        return (text[:11].replace(" ", "T") + text[11:].replace(" ", "+")).upper()
+    if kind == "duration" and (duration := _DURATION.fullmatch(text)):
+        total = sum(int(Decimal(count) * _NANOSECONDS[unit]) for count, unit in _TIME_SPAN.findall(text))
+        return f"{duration[1]}{total // 10**9}.{total % 10**9:09d}s"
+    return text
+
+
+def merge(schema: ApiSchema, message: str, target: Any, query: dict[str, Any]) -> None:
+    """Add the result of :func:`read_query` to the JSON of a message. Raises :class:`ParseError` if they disagree."""
+    for name, value in query.items():
+        field = schema.field(message, name)
+        assert field is not None
+        present = lookup(target, [field])
+        if present is None:
+            assign(target, [field], value)
+        elif field.has_fields:
+            merge(schema, field.target, present, value)
+        elif present != value and not (isinstance(present, int | float | Decimal) and str(present) == value):
+            raise ParseError(f"the query gives {field.name} another value than the path or the body")
+
+
+def lookup(message: Any, fields: Sequence[Field]) -> Any:
+    """Return a nested field of a JSON value, by either of its names, or None."""
+    for field in fields:
+        message = message.get(field.json_name, message.get(field.name)) if isinstance(message, dict) else None
+    return message
+
+
+def assign(message: Any, fields: Sequence[Field], value: Any) -> None:
+    """Set a nested field in a JSON value, which may already have it under either of its names."""
+    for depth, field in enumerate(fields, 1):
+        if not isinstance(message, dict):
+            raise ParseError(f"expected a JSON object for the message that has the field {field.name}")
+        key = field.name if field.name in message else field.json_name
+        if depth == len(fields):
+            message[key] = value
+        elif message.get(key) is None:
+            message[key] = {}
+        message = message[key]
