@@ -6,7 +6,6 @@ They run in a network namespace with loopback alone, because a browser contacts 
 import http.client
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -26,32 +25,12 @@ from orbit_net.server import Server
 from support.certificates import Site
 from support.etcd_server import free_ports
 from support.web import files as files_service
+from support.web_clients import SECONDS, TOOLS, program, run
 
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
 EXAMPLE = HERE.parents[1] / "docs" / "examples" / "library"
-TOOLS = HERE.parents[1] / ".venv-web"
-SECONDS = 150
-
-
-def run(*command, status=0, **options):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=False, **options)
-    assert done.returncode == status, done.stdout + done.stderr
-    return done.stdout + done.stderr if status else done.stdout
-
-
-def program(*names):
-    found = next(filter(None, map(shutil.which, names)), None)
-    if found is None:
-        pytest.skip(f"{Path(names[0]).name} is not installed")
-    return found
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _loopback_only():
-    routes = Path("/proc/net/route").read_text("ascii").splitlines()[1:]
-    assert not routes, "run these tests with make web-clients"
 
 
 @pytest.fixture(scope="module")
@@ -203,7 +182,10 @@ def test_the_page_of_the_example_adds_and_shows_books(server, page):
     }
 
 
-@pytest.mark.parametrize("proto", [EXAMPLE / "library.proto", HERE.parent / "rpc/server/web/rest.proto"])
+@pytest.mark.parametrize(
+    "proto",
+    [EXAMPLE / "library.proto", HERE.parent / "rpc/server/web/rest.proto", HERE.parent / "rpc/server/web/shop.proto"],
+)
 def test_the_openapi_document_is_valid(proto, tmp_path):
     document = tmp_path / "openapi.json"
     assert (
@@ -215,4 +197,5 @@ def test_the_openapi_document_is_valid(proto, tmp_path):
 def test_schemathesis_finds_no_server_error_and_no_undocumented_response(server, tmp_path):
     checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
     options = [f"--checks={checks}", "--seed=1", "--max-examples=50", "--no-color"]
+    options.append("--exclude-operation-id-regex=Watch")  # endless streams
     run(TOOLS / "bin" / "schemathesis", "run", f"{server}/openapi.json", *options, cwd=tmp_path)

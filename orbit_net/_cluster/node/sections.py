@@ -236,6 +236,7 @@ class WebSection(_Section):
         Listing(Text()), "the node's own services to serve over the web, such as `etcdserverpb.KV`", ()
     )
     openapi_path: str = key(UrlPath(), "the path at which to serve the OpenAPI document, such as `/openapi.json`", "")
+    docs_path: str = key(UrlPath(), "the path at which to serve the API page, such as `/docs`", "")
 
     def web_settings(self) -> WebSettings | None:
         """Return the server's web settings, or None unless they are enabled."""

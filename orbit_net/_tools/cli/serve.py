@@ -45,7 +45,7 @@ def run(
         typer.Option(metavar="ORIGIN", help="Let pages of this origin call; implies --web. Repeatable."),
     ] = None,
     openapi: Annotated[
-        bool, typer.Option("--openapi", help="Serve the OpenAPI document at /openapi.json; implies --web.")
+        bool, typer.Option("--openapi", help="Serve /openapi.json, and an API page at /docs; implies --web.")
     ] = False,
     workers: Annotated[int, typer.Option(min=1, help="Processes that serve the module.")] = 1,
     loop: Annotated[Loop, typer.Option(help="The event loop; trio needs the extra 'trio'.")] = Loop.ASYNCIO,
@@ -70,7 +70,7 @@ def run(
         return _reload(config)
     web_options: dict[str, Any] = {"cors_origins": cors_origin} if cors_origin else {}
     if openapi:
-        web_options["openapi_path"] = "/openapi.json"
+        web_options |= {"openapi_path": "/openapi.json", "docs_path": "/docs"}
     web = web or bool(web_options)
     found = None if application is None else find_application(application)
     if isinstance(found, OrbitNode):

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.codec.descriptor import IDEMPOTENT
+from orbit_net._rpc.server.web.http_body import is_upload
 from orbit_net._rpc.server.web.masks import Update, update_of
 
 if TYPE_CHECKING:
@@ -114,21 +115,24 @@ def bindings_of(
 ) -> tuple[list[Binding], list[str]]:
     """Return the ``known`` routes followed by those of ``methods``, and an error message for each invalid annotation.
 
-    Methods that stream their requests have no routes.
+    Methods that stream their requests have routes only for uploads.
     """
     found = {(each.http_method, each.shape, each.verb): each for each in known}
     errors = []
     for method in methods:
-        if (first := method.options.http) is None or method.client_streaming:
+        if (first := method.options.http) is None:
             continue
         for rule in (first, *first.additional_bindings):
             try:
                 binding = _binding(schema, method, rule)
+                if method.client_streaming and not is_upload(binding):
+                    continue
                 other = found.setdefault((binding.http_method, binding.shape, binding.verb), binding)
                 if other is not binding:
                     errors.append(f"{method.name}: {other.method.name} already has the route {' '.join(_route(rule))}")
             except ValueError as error:
-                errors.append(f"{method.name}: {error}")
+                if not method.client_streaming:
+                    errors.append(f"{method.name}: {error}")
     for key, binding in list(found.items()):
         if winners := _shadowing(binding, found.values()):
             route = f"{binding.http_method} /{'/'.join(binding.segments)}{binding.verb}"

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.descriptor import MethodOptions
 from orbit_net._rpc.server.descriptors import described_files
 from orbit_net._rpc.server.web.bindings import bindings_of
-from orbit_net._rpc.server.web.http_body import is_upload
 from orbit_net._rpc.server.web.json_codec import dump_json, has_json
 from orbit_net._rpc.server.web.schema import ApiSchema, Method
 from orbit_net._rpc.server.web.settings import is_closed
@@ -69,11 +67,13 @@ class Catalog:
         from orbit_net._rpc.server.web.openapi import document  # noqa: PLC0415 - off by default
 
         self._update()
+        patch, proto_names = self._settings.openapi_patch or {}, self._settings.json_proto_names
         if self._document is None:
             for service in self._services:
                 self.schema.comments.update(getattr(service, "__comments__", dict)())
-            self._document = dump_json(document(self.schema, self._methods, self._declared)).encode()
-        if not root:
+            written = document(self.schema, self._methods, self._declared, patch, proto_names=proto_names)
+            self._document = dump_json(written).encode()
+        if not root or "servers" in patch:
             return self._document
         return b'%s,"servers":%s}' % (self._document[:-1], dump_json([{"url": root}]).encode())
 
@@ -101,18 +101,11 @@ class Catalog:
             if self._json and has_json(handler.request_type) and has_json(handler.reply_type)
         ]
         self._methods += methods
-        self._declared, errors = bindings_of(self.schema, map(self._routable, methods), self._declared)
+        self._declared, errors = bindings_of(self.schema, methods, self._declared)
         self._ranked = sorted(self._declared, key=lambda binding: binding.rank)
         self._document = None
         for error in errors:
             _log.error("ignoring an invalid google.api.http route of %s", error)
-
-    def _routable(self, method: Method) -> Method:
-        """Return a method that streams an upload as one with a single request, which is what HTTP sees."""
-        if not method.client_streaming:
-            return method
-        single = replace(method, client_streaming=False)
-        return single if all(map(is_upload, bindings_of(self.schema, [single])[0])) else method
 
 
 def typed(path: str, handler: Handler) -> Handler:

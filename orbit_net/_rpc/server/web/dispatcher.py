@@ -16,6 +16,7 @@ from orbit_net._rpc.http2.metadata import check_binary
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net._rpc.server.call import ServerStream, reject
 from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found
+from orbit_net._rpc.server.web.bindings import matches
 from orbit_net._rpc.server.web.catalog import Catalog, typed
 from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, needs_preflight, preflight_fields
 from orbit_net._rpc.server.web.exchange import Request
@@ -228,15 +229,26 @@ class Dispatcher:
             raise HttpError(403, Status.PERMISSION_DENIED, text)
         self.answer(exchange, 200, _TEXT, b"", preflight_fields(exchange.request))
 
-    # --- the health endpoint and the OpenAPI document ---
+    # --- the health endpoint, the OpenAPI document and the API page ---
 
     def _route_fixed(self, request: Request) -> Callable[[Exchange], None] | None:
         path, settings = request.path, self._settings
-        if not path or path not in (settings.health_path, settings.openapi_path):
+        if not path or path not in (settings.health_path, settings.openapi_path, settings.docs_path):
+            return None
+        # serve --openapi chooses /docs, which may be a collection of the API.
+        if path == settings.docs_path and any(
+            f"/{'/'.join(each.segments)}{each.verb}" == path for each in self._catalog.bindings
+        ):
             return None
         if request.method not in _SAFE:
             raise HttpError(405, Status.UNKNOWN, f"{path} takes GET", (b"allow", b"GET, HEAD"))
-        return self._health if path == settings.health_path else self._openapi
+        return {settings.health_path: self._health, settings.openapi_path: self._openapi}.get(path, self._page)
+
+    def _page(self, exchange: Exchange) -> None:
+        from orbit_net._rpc.server.web.page import page  # noqa: PLC0415 - off by default
+
+        body, fields = page(self._catalog.document(exchange.root), self._settings.docs_path)
+        self.answer(exchange, 200, b"text/html; charset=utf-8", body, fields)
 
     def _openapi(self, exchange: Exchange) -> None:
         self.answer(exchange, 200, _JSON, self._catalog.document(exchange.root))
@@ -256,11 +268,9 @@ class Dispatcher:
 
     def _route_rest(self, request: Request) -> Callable[[Exchange], Call | None] | None:
         http_method, allowed = request.method.decode("latin-1"), set[str]()
-        for binding in self._catalog.bindings:
-            if (found := binding.pattern.fullmatch(request.path)) is None:
-                continue
+        for binding, captured in matches(self._catalog.bindings, request.path):
             if binding.allows(http_method):
-                return partial(self._rest, binding, found.groups())
+                return partial(self._rest, binding, captured)
             allowed.update(filter(binding.allows, (binding.http_method.replace("*", "POST"), "HEAD")))
         if allowed and not self._limits.hide_methods:
             listed = ", ".join(sorted(allowed))

@@ -44,7 +44,7 @@ def update_of(schema: ApiSchema, request: str, body: Field | None, bound: Sequen
         candidates = {each for each in bound if each.has_fields} or set(others)
         if len(candidates) != 1 or not (body := candidates.pop()).has_fields:
             return Update(masks[0], request, ())
-    return Update(masks[0], body.target, (body,)) if body.has_fields else None
+    return Update(masks[0], body.target, (body,)) if body.has_fields and body.target != "google.api.HttpBody" else None
 
 
 def implied_paths(schema: ApiSchema, update: Update, resource: Any) -> set[str]:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 from orbit_net._rpc.codec.fields import RANGES
 from orbit_net._rpc.server.web.bindings import WILDCARDS
+from orbit_net._rpc.server.web.http_body import is_download, is_upload
 from orbit_net._rpc.server.web.protocols import HTTP_STATUS, connect_error
 from orbit_net._rpc.server.web.schema import WELL_KNOWN, special
 
@@ -57,7 +57,6 @@ _ENVELOPES: Final = "A stream of messages in the envelopes of the Connect protoc
 _STREAMING: Final = {(False, True): "server", (True, False): "client", (True, True): "bidirectional"}
 _PARTIAL: Final = "-patch"
 """The suffix of a schema that is a message without its required fields."""
-_HTTP_BODY: Final = "google.api.HttpBody"
 _ERROR_NAME: Final = "connect.Error"
 _ERROR: Final[Json] = {
     "type": "object",
@@ -67,7 +66,10 @@ _ERROR: Final[Json] = {
         "message": {"type": "string"},
         "details": {
             "type": "array",
-            "items": {"type": "object", "properties": {"type": _SCALARS["string"], "value": _SCALARS["string"]}},
+            "items": {
+                "type": "object",
+                "properties": {"type": _SCALARS["string"], "value": _SCALARS["string"], "debug": {}},
+            },
         },
     },
 }
@@ -77,7 +79,7 @@ def document(
     schema: ApiSchema,
     methods: Sequence[Method],
     bindings: Sequence[Binding],
-    patch: Mapping[str, Any] = MappingProxyType({}),
+    patch: Mapping[str, Any],
     *,
     proto_names: bool = False,
 ) -> Json:
@@ -184,7 +186,7 @@ class _Writer:
         parameters = [self._path_parameter(binding, index, each) for index, each in names.items()]
         if binding.body is not None or not binding.has_body:
             parameters += self._query_parameters(binding, method.request, ())
-        if (method.reply if field is None else field.target) == _HTTP_BODY:
+        if is_download(binding):
             response: Json = {"description": "The content, with the content type that the method sets.", **_RAW}
         else:
             response = _response(method, self._type(method.reply) if field is None else self._field(field))
@@ -222,7 +224,7 @@ class _Writer:
 
     def _body(self, binding: Binding) -> Json:
         request, partial = binding.method.request, binding.http_method == "PATCH"
-        if (request if binding.body is None else binding.body.target) == _HTTP_BODY:
+        if is_upload(binding):
             return {"description": "The content, with any content type.", **_RAW}
         if binding.body is not None:
             return _content(self._field(binding.body, partial=partial))

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,6 +38,9 @@ class WebSettings:
             ``etcdserverpb.KV``. The others of them accept only native gRPC.
         openapi_path: The path at which to serve the OpenAPI document, such as ``/openapi.json``, or "" for none. It
             has the comments of the protos, and interceptors do not protect it.
+        openapi_patch: A JSON merge patch (RFC 7396) for that document, such as ``{"info": {"title": "Shop"}}``.
+        docs_path: The path of a page that shows each method and lets the reader call it, such as ``/docs``, or "" for
+            none. It contains the OpenAPI document, and interceptors protect only the calls.
         json_defaults: Write fields that have their default value, such as 0 and ``[]``. Unset messages, ``optional``
             fields and members of a oneof are still left out.
         json_proto_names: Write ``display_name`` instead of ``displayName``. Requests may always use both.
@@ -54,6 +58,8 @@ class WebSettings:
     health_path: str = "/healthz"
     internal_services: tuple[str, ...] = ()
     openapi_path: str = ""
+    openapi_patch: dict[str, Any] | None = field(default=None, hash=False)
+    docs_path: str = ""
     json_defaults: bool = False
     json_proto_names: bool = False
     trusted_proxies: tuple[str, ...] = ()
@@ -72,19 +78,28 @@ class WebSettings:
             instance(f"WebSettings.{name}", getattr(self, name), bool, optional=False)
         interval = duration("WebSettings.event_keepalive", self.event_keepalive, endless=True)
         object.__setattr__(self, "event_keepalive", interval)
-        for name, example in (("health_path", "/healthz"), ("openapi_path", "/openapi.json")):
+        self._copy_patch()
+        taken: dict[str, str] = {}
+        for name, example in (("health_path", "/healthz"), ("openapi_path", "/openapi.json"), ("docs_path", "/docs")):
             path = getattr(self, name)
             instance(f"WebSettings.{name}", path, str, optional=False)
             if path and not _PATH.fullmatch(path):
                 raise invalid_argument(f"WebSettings.{name}", path, f"a path like {example!r}, or ''")
-        if self.openapi_path and self.openapi_path == self.health_path:
-            raise ConfigurationError(f"WebSettings.openapi_path and health_path are both {self.health_path!r}")
+            if path and taken.setdefault(path, name) != name:
+                raise ConfigurationError(f"WebSettings.{name} and {taken[path]} are both {path!r}")
         if any(map(_DEFAULT_PORT.fullmatch, self.cors_origins)):
             raise invalid_argument(
                 "WebSettings.cors_origins", self.cors_origins, "without default ports, which browsers omit"
             )
         if self.cors_credentials and "*" in self.cors_origins:
             raise ConfigurationError("WebSettings.cors_credentials needs explicit cors_origins, not '*'")
+
+    def _copy_patch(self) -> None:
+        instance("WebSettings.openapi_patch", self.openapi_patch, dict, optional=True)
+        try:
+            object.__setattr__(self, "openapi_patch", json.loads(json.dumps(self.openapi_patch, allow_nan=False)))
+        except (TypeError, ValueError):
+            raise invalid_argument("WebSettings.openapi_patch", self.openapi_patch, "a dict of JSON values") from None
 
     def _check_names(self, name: str, is_valid: Callable[[str], object], expected: str) -> None:
         given: Any = getattr(self, name)

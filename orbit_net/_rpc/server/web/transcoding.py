@@ -51,7 +51,8 @@ class RestCodec:
         """Return the JSON of ``message``, or of the route's ``response_body``."""
         value, field = self._json.to_value(message, message_type), self._binding.response_body
         if field is not None:
-            value = value[field.json_name] if field.json_name in value else self._default(field)
+            name = field.name if self._json.proto_names else field.json_name
+            value = value[name] if name in value else self._default(field)
         return dump_json(value).encode()
 
     def _default(self, field: Field) -> Any:

@@ -118,7 +118,7 @@ async def test_invalid_requests_get_an_error_that_names_the_cause():
         ("POST /v1/items/a", "{}", 400, "totalSize: expected an integer"),
         ("POST /v1/items/1", "[]", 400, "expected a JSON object"),
         ("POST /v1/items/1", "[" * 5_000, 400, "invalid request message"),
-        ("POST /v1/items/1", " " * 10_001, 429, "larger than the limit of 10000"),
+        ("POST /v1/items/1", " " * 10_001, 413, "larger than the limit of 10000"),
         ("PUT /v1/items/a", "", 405, "takes DELETE, GET, HEAD, PATCH, POST"),
         ("GET /v1/items/", "", 404, "/v1/items/"),
         ("POST /v1/upload", "{}", 404, "/v1/upload"),
@@ -277,3 +277,18 @@ async def test_gen_writes_and_checks_the_document_that_the_server_serves(tmp_pat
     errors = capsys.readouterr().err
     for text in ("out of date", "would be overwritten", "rest.v2.Echo.Get: the path variable tags"):
         assert text in errors
+
+
+async def test_a_response_body_is_found_under_its_proto_name():
+    async with web_client("http1", echo_class()(), web=WebSettings(json_proto_names=True)) as client:
+        assert (await client.request("GET", "/v1/size?totalSize=3")).json == "3"
+
+
+async def test_a_verb_with_the_wrong_http_method_is_not_taken_for_a_name():
+    async with web_client("http1", echo_class()()) as client:
+        assert (await client.request("DELETE", "/v1/items/a:touch")).status == 405
+
+
+async def test_the_api_page_does_not_hide_a_route_with_its_path():
+    async with web_client("http1", echo_class()(), web=WebSettings(docs_path="/v1/tags")) as client:
+        assert (await client.request("GET", "/v1/tags")).json == []
