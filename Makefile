@@ -22,8 +22,9 @@ unexport PYTHONDONTWRITEBYTECODE
 pick = $(if $(SHORT),$(1),$(2))
 # Skips a check whose program is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
-# Runs third-party code in a network namespace that has only loopback.
-isolated = sh scripts/loopback_only.sh $(1); status=$$?; \
+# Runs third-party code in a network namespace that has only loopback. LOGNAME gives pytest a temporary folder of
+# its own there, since it could not clean up the files that other users own in the usual one.
+isolated = LOGNAME=$$(id -un)-isolated sh scripts/loopback_only.sh $(1); status=$$?; \
 	if [ $$status = 69 ]; then $(call without,a network namespace); else exit $$status; fi
 
 # The tests that depend on the interpreter.
