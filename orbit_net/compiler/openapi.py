@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 def openapi_text(inputs: Inputs, patch: Path | None = None) -> str:
     """Return the document as JSON, changed by the merge patch in the file ``patch``.
 
-    Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation.
+    Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation. Hidden routes are left out.
     """
     parsed = read_files(inputs)
     schema, methods = _described(inputs, parsed)
     schema.comments = comments_by_name(parsed)
-    bindings, errors = bindings_of(schema, methods)
+    bindings, errors, _ = bindings_of(schema, methods)
     if errors:
         raise CompileError(*(Mistake(f"invalid google.api.http route of {error}") for error in errors))
     written = document(schema, methods, bindings, {} if patch is None else _read_patch(patch))
@@ -41,7 +41,8 @@ def openapi_text(inputs: Inputs, patch: Path | None = None) -> str:
 
 def route_errors(inputs: Inputs) -> list[str]:
     """Return a message for each route that a server would ignore: it is invalid, or cannot be told from another."""
-    return bindings_of(*_described(inputs, read_files(inputs)))[1]
+    _, errors, hidden = bindings_of(*_described(inputs, read_files(inputs)))
+    return errors + hidden
 
 
 def _described(inputs: Inputs, parsed: list[File]) -> tuple[ApiSchema, list[Method]]:
@@ -56,10 +57,17 @@ def _described(inputs: Inputs, parsed: list[File]) -> tuple[ApiSchema, list[Meth
 def _read_patch(path: Path) -> dict[str, Any]:
     try:
         patch = json.loads(path.read_bytes())
+        json.dumps(patch, allow_nan=False, ensure_ascii=False).encode()  # loads() accepts NaN and unpaired surrogates
+    except json.JSONDecodeError as error:
+        found = repr(rest[:20]) if (rest := error.doc[error.pos :]) else "the end of the file"
+        text = f"cannot be read as JSON, which has no comments or trailing commas: {error}, at {found}"
+        raise CompileError(Mistake(text, str(path))) from error
     except (OSError, ValueError) as error:
         raise CompileError(Mistake(f"cannot be read as JSON: {error}", str(path))) from error
     if not isinstance(patch, dict):
         raise CompileError(Mistake("must contain a JSON object", str(path)))
+    if patch.get(GENERATOR[0], "") is None:
+        raise CompileError(Mistake(f"cannot remove {GENERATOR[0]}, which marks the document as generated", str(path)))
     return patch
 
 

@@ -137,8 +137,7 @@ def run(options: argparse.Namespace) -> int:
         inputs = _inputs(options)
         files, renames = _generate(inputs, options)
         document = _new_document(inputs, options)
-        if options.openapi is None:
-            _warn_of_routes(inputs)
+        _warn_of_routes(inputs)
         status = _check(files, inputs, options) if options.check else _write(files, inputs, options)
         if not options.check:
             _report(f"note: {line}" for line in sorted(renames))
@@ -179,7 +178,7 @@ def _generate(inputs: Inputs, options: argparse.Namespace) -> tuple[Mapping[str,
 
 
 def _warn_of_routes(inputs: Inputs) -> None:
-    """Report invalid REST routes. They are no errors without --openapi, because the code still works for gRPC."""
+    """Warn of the REST routes that a server would leave out. The code still works for gRPC."""
     # The check compiles the protos again, so it is skipped unless one has routes.
     sources = (path.read_bytes() for path in map(inputs.path_of, inputs.names) if path is not None)
     if any(b"google/api/annotations.proto" in source for source in (*sources, *inputs.descriptors.values())):

@@ -112,33 +112,46 @@ def _normalized(path: str) -> str:
 
 def bindings_of(
     schema: ApiSchema, methods: Iterable[Method], known: Sequence[Binding] = ()
-) -> tuple[list[Binding], list[str]]:
-    """Return the ``known`` routes followed by those of ``methods``, and an error message for each invalid annotation.
+) -> tuple[list[Binding], list[str], list[str]]:
+    """Return the ``known`` routes followed by those of ``methods``, and two lists of messages for routes left out.
 
-    Methods that stream their requests have routes only for uploads.
+    The first has those that are invalid or declared twice, the second those that others hide. Methods that stream
+    their requests have routes only for uploads, which give way to an equal route of another kind of method.
     """
     found = {(each.http_method, each.shape, each.verb): each for each in known}
-    errors = []
+    declared: set[tuple[str, str]] = set()
+    errors: list[str] = []
+    hidden: list[str] = []
     for method in methods:
         if (first := method.options.http) is None:
             continue
         for rule in (first, *first.additional_bindings):
             try:
                 binding = _binding(schema, method, rule)
-                if method.client_streaming and not is_upload(binding):
-                    continue
-                other = found.setdefault((binding.http_method, binding.shape, binding.verb), binding)
-                if other is not binding:
-                    errors.append(f"{method.name}: {other.method.name} already has the route {' '.join(_route(rule))}")
             except ValueError as error:
                 if not method.client_streaming:
                     errors.append(f"{method.name}: {error}")
+                continue
+            if method.client_streaming and not is_upload(binding):
+                continue
+            key, spelling = (binding.http_method, binding.shape, binding.verb), _without_variables(rule)
+            if (other := found.setdefault(key, binding)) is not binding:
+                found[key], loser = sorted((other, binding), key=lambda each: each.method.client_streaming)
+                text = f"{loser.method.name}: {found[key].method.name} already has the route {' '.join(_route(rule))}"
+                (errors if spelling in declared and not method.client_streaming else hidden).append(text)
+            if not method.client_streaming:
+                declared.add(spelling)
     for key, binding in list(found.items()):
         if winners := _shadowing(binding, found.values()):
             route = f"{binding.http_method} /{'/'.join(binding.segments)}{binding.verb}"
-            errors.append(f"{binding.method.name}: every request for {route} goes to {' or '.join(sorted(winners))}")
+            hidden.append(f"{binding.method.name}: every request for {route} goes to {' or '.join(sorted(winners))}")
             del found[key]
-    return list(found.values()), errors
+    return list(found.values()), errors, hidden
+
+
+def _without_variables(rule: HttpRule) -> tuple[str, str]:
+    http_method, template = _route(rule)
+    return http_method, _PART.sub(lambda part: f"/{part[1] or part[3] or '*'}", template)
 
 
 def _shadowing(binding: Binding, bindings: Iterable[Binding]) -> set[str]:

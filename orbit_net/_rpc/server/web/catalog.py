@@ -101,10 +101,10 @@ class Catalog:
             if self._json and has_json(handler.request_type) and has_json(handler.reply_type)
         ]
         self._methods += methods
-        self._declared, errors = bindings_of(self.schema, methods, self._declared)
+        self._declared, errors, hidden = bindings_of(self.schema, methods, self._declared)
         self._ranked = sorted(self._declared, key=lambda binding: binding.rank)
         self._document = None
-        for error in errors:
+        for error in errors + hidden:
             _log.error("ignoring an invalid google.api.http route of %s", error)
 
 

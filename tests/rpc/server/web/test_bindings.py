@@ -1,5 +1,6 @@
 """The precedence of REST routes, and routes that cannot be told apart."""
 
+import json
 from itertools import permutations, product
 
 import pytest
@@ -13,8 +14,8 @@ from orbit_net.cli import main
 def routes(*templates):
     options = (MethodOptions(http=HttpRule(get=each)) for each in templates)
     methods = [Method(f"/S/M{index}", "", "", False, False, each) for index, each in enumerate(options)]
-    found, errors = bindings_of(ApiSchema(), methods)
-    return sorted(found, key=lambda each: each.rank), errors
+    found, errors, hidden = bindings_of(ApiSchema(), methods)
+    return sorted(found, key=lambda each: each.rank), errors + hidden
 
 
 def paths_of(segments, longest):
@@ -62,3 +63,32 @@ def test_gen_warns_of_routes_that_cannot_be_told_apart_and_fails_with_openapi(tm
     for status, options in enumerate([[], [f"--openapi={tmp_path / 'a.json'}"]]):
         assert main(["gen", f"--out={tmp_path / 'out'}", *options, str(tmp_path)]) == status
         assert "S.Two: S.One" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "templates",
+    [
+        {"Hidden(M)": "/{a=docs/*/**}", "Nested(M)": "/{a=docs/*/**}/{b}", "Top(M)": "/{a=docs}/{b}"},
+        {"One(M)": "/a/*/**", "Hidden(M)": "/a/**/*"},
+        {"One(M)": "/a", "Hidden(M)": "/%61"},
+        {"One(M)": "/a", "Hidden(stream M)": "/a"},
+        {"Hidden(stream M)": "/a", "One(M)": "/a"},
+        {"One(stream M)": "/a", "Hidden(stream M)": "/a"},
+    ],
+)
+def test_gen_with_openapi_warns_of_a_hidden_route_and_describes_the_others(tmp_path, capsys, templates):
+    methods = "".join(
+        f'rpc {method} returns (M) {{ option (google.api.http) = {{post: "{path}" body: "file"}}; }}'
+        for method, path in templates.items()
+    )
+    source = f"""syntax = "proto3"; import "google/api/annotations.proto"; import "google/api/httpbody.proto";
+    message M {{ string a = 1; string b = 2; google.api.HttpBody file = 3; }} service S {{ {methods} }}"""
+    (tmp_path / "a.proto").write_text(source, "utf-8")
+    assert main(["gen", f"--out={tmp_path / 'out'}", f"--openapi={tmp_path / 'a.json'}", str(tmp_path)]) == 0
+    [warning] = capsys.readouterr().err.splitlines()
+    assert warning.startswith("warning: ")
+    assert "S.Hidden: " in warning
+    paths = json.loads((tmp_path / "a.json").read_bytes())["paths"]
+    described = {each["post"]["summary"] for path, each in paths.items() if not path.startswith("/S/")}
+    assert described == {method.partition("(")[0] for method in templates} - {"Hidden"}

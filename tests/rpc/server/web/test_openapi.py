@@ -82,3 +82,23 @@ async def test_the_page_has_a_strict_policy_and_no_markup_from_comments(transpor
 def test_invalid_settings_are_rejected(name, value):
     with pytest.raises(ConfigurationError, match=name):
         WebSettings(**{name: value})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("// note\n{}", "// note"),
+        ("", "end of the file"),
+        ('{"a": NaN}', "float"),
+        (r'{"a": "\ud83d"}', "surrogate"),
+        ('{"x-generator": null}', "x-generator"),
+    ],
+)
+def test_gen_names_the_mistake_in_a_patch_and_writes_nothing(tmp_path, capsys, text, cause):
+    given = tmp_path / "patch.json"
+    given.write_text(text, "utf-8")
+    options = [f"--out={tmp_path / 'out'}", f"--openapi={tmp_path / 'api.json'}", f"--openapi-patch={given}"]
+    assert main(["gen", f"-I{PROTO.parent}", *options, str(PROTO)]) == 1
+    assert cause in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == [given]
