@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 _TOKEN: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
+_FILENAME: Final = re.compile(r';\s*filename=(?:"((?:[^"\\]|\\.)*)"|([^";]+))', re.IGNORECASE)
 _COOKIE_OCTETS: Final = "!#$&'()*+/:<=>?@[]^`{|}"
 _RESERVED: Final = TRANSPORT_KEYS | {"date", "trailer", "x-content-type-options"}
 
@@ -95,6 +96,8 @@ class HttpContext:
             raise MetadataError(f"the header {name!r} is reserved for the protocol")
         if (exchange := self._unsent()) is None:
             return
+        if name == "content-disposition":
+            value = _with_utf8_filename(value)
         if is_length:
             exchange.length = int(value)
         else:
@@ -151,6 +154,15 @@ class HttpContext:
 
     def __repr__(self) -> str:
         return f"<HttpContext {escape(self.method)} {escape(self._request.path)}>"
+
+
+def _with_utf8_filename(disposition: str) -> str:
+    """Add ``filename*`` for a name that is not ASCII. Clients need not decode ``filename`` (RFC 6266 §4.3)."""
+    found = _FILENAME.search(disposition)
+    if found is None or found[0].isascii() or "filename*=" in disposition.lower():
+        return disposition
+    name = found[2].strip() if found[2] else re.sub(r"\\(.)", r"\1", found[1])
+    return f"{disposition.rstrip('; ')}; filename*=UTF-8''{quote(name, '', errors='replace')}"
 
 
 def _checked(kind: str, name: object, value: object) -> str:

@@ -54,7 +54,8 @@ def read_query(schema: ApiSchema, message: str, query: bytes) -> dict[str, Any]:
             rest, text = utf8(name[len(first) :], "a name"), utf8(octets, "its value")
             found[field.json_name] = _updated(schema, field, found.get(field.json_name), rest, text)
         except ParseError as error:
-            raise ParseError(f"invalid query parameter {name[:80]}: {error}") from None
+            reason = re.sub(r"^\w+: ", "", str(error))  # the parameter already names the field
+            raise ParseError(f"invalid query parameter {name[:80]}: {reason}") from None
     return found
 
 

@@ -305,7 +305,10 @@ class Download(PlainStream):
         return not message or self._write(message)
 
     def _end(self, trailers: list[Field]) -> None:
-        if self._status is _OK and self.exchange.length in (None, self.exchange.sent_bytes):
+        length, sent = self.exchange.length, self.exchange.sent_bytes
+        if self._status is _OK and length in (None, sent):
             self.exchange.end()
         elif self.writable:
+            if self._status is _OK:  # the call logs this, and ends again with an error status
+                raise LocalProtocolError(f"the download ended after {sent} bytes, but its content-length is {length}")
             self.exchange.reset(ErrorCodes.INTERNAL_ERROR)

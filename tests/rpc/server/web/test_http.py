@@ -215,3 +215,35 @@ async def test_grpcio_servicers_get_connect_json_rest_and_openapi(is_async):
         assert (await client.request("POST", path, JSON, b"[]")).status == 400
         assert (await client.request("GET", "/v1/operations/a")).json == {"name": "operations/a"}
         assert b"/v1/operations" in (await client.request("GET", "/api.json")).body
+
+
+@pytest.mark.parametrize(
+    ("given", "sent"),
+    [
+        ('filename="a b"', 'filename="a b"'),
+        ("filename=é;", "filename=%C3%A9; filename*=UTF-8''%C3%A9"),
+        (r'filename="é;\"%"', r"""filename="%C3%A9;\"%"; filename*=UTF-8''%C3%A9%3B%22%25"""),
+        ("filename=é; filename*=UTF-8''e", "filename=%C3%A9; filename*=UTF-8''e"),
+    ],
+)
+async def test_only_a_non_ascii_filename_gains_an_extended_parameter(given, sent):
+    service = files(lambda call: call.http.add_header("Content-Disposition", f"attachment; {given}"))
+    async with web_client("http1", service) as client:
+        response = await client.request("GET", "/v1/files/a")
+    assert response.headers["content-disposition"] == f"attachment; {sent}"
+
+
+@pytest.mark.parametrize("size", [0, 5])
+async def test_a_download_shorter_than_its_content_length_is_logged_as_a_failure(caplog, size):
+    def download(target):
+        with closing(http.client.HTTPConnection(target, timeout=60)) as connection:
+            connection.request("GET", f"/v1/files/a?byteCount={size}")
+            with pytest.raises(http.client.IncompleteRead):
+                connection.getresponse().read()
+
+    caplog.set_level(logging.INFO, "orbit_net.access")
+    service = files(lambda call: call.http.add_header("content-length", "9"))
+    async with Server([service], web=WebSettings(access_log=True)) as server:
+        await anyio.to_thread.run_sync(download, *await server.listen("127.0.0.1:0"))
+    assert [each.code for each in caplog.records if each.name == "orbit_net.access"] == ["INTERNAL"]
+    assert "content-length" in caplog.text

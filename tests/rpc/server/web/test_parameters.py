@@ -112,3 +112,9 @@ async def test_only_a_patch_without_a_mask_gets_one_from_its_body(line, body, pa
 async def test_an_invalid_patch_is_rejected_instead_of_clearing_a_field(body):
     async with web_client("http1", shop()) as client:
         assert (await client.request("PATCH", "/v1/products/a", JSON, body)).status == 400
+
+
+async def test_the_error_for_an_unknown_enum_name_has_the_parameter_once():
+    async with web_client("http1", shop()) as client:
+        response = await client.request("PATCH", "/v1/products?product.state=SOLD", JSON, b"{}")
+    assert (response.status, response.json["message"].count("state:")) == (400, 1)
