@@ -22,7 +22,7 @@ def assign_names(usual: Mapping[str, str], is_reserved: Callable[[str], bool] = 
 
     def free(name: str) -> str:
         while name in owners or keyword.iskeyword(name) or is_reserved(name):
-            name += "_"
+            name += "0" if name == "_" else "_"  # no name may start with two underscores
         return name
 
     wanted = {proto: free(_valid_start(name)) for proto, name in usual.items()}
