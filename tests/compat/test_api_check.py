@@ -122,7 +122,7 @@ def test_removed_argparse_flag_is_reported_as_an_api_break(monkeypatch):
     assert breaks_of("orbit-net gen") == [("orbit-net gen", "--prune is gone")]
 
 
-def test_click_flag_may_be_hidden_but_not_removed(monkeypatch):
+def test_api_check_allows_hiding_a_cli_flag_but_reports_its_removal(monkeypatch):
     command = command_group._loaded("serve")
     [loop] = [parameter for parameter in command.params if "--loop" in parameter.opts]
     monkeypatch.setattr(loop, "hidden", True)

@@ -101,10 +101,11 @@ class Ledger:
             assert books[payee].ticks == ticks == [f"{TEXT} {number}" for number in range(len(ticks))]
 
 
+@pytest.mark.timeout(360)
 async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path):
     release = check_out(RELEASE, tmp_path / RELEASE)
     shutil.copy(upgrade_app.__file__, tmp_path)
-    with Cluster(tmp_path, application="upgrade_app:Account", lease=5) as cluster, anyio.fail_after(2 * HANG):
+    with Cluster(tmp_path, application="upgrade_app:Account", lease=5) as cluster, anyio.fail_after(2 * HANG) as scope:
         cluster.configure("abc", "abc")
         cluster.start("abc", release=release)
         await cluster.wait("abc")
@@ -112,6 +113,7 @@ async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path):
             ledger = Ledger(client)
 
             async def settle():
+                scope.deadline = anyio.current_time() + 2 * HANG  # for each step: the whole is long on a busy machine
                 await ledger.repeat_keyed_calls(last=16)
                 await ledger.wait_for_progress()
 

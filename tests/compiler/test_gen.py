@@ -22,7 +22,12 @@ def _gen(protos: Path, out: Path, *options: str) -> int:
 
 @pytest.mark.slow
 def test_committed_generated_code_is_up_to_date(capsys: pytest.CaptureFixture[str]) -> None:
-    assert _gen(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune", "--check") == 0, capsys.readouterr().err
+    options = (
+        "--prune",
+        "--check",
+        *(f"google/protobuf/{one}.proto" for one in ("api", "empty", "field_mask", "struct")),
+    )
+    assert _gen(ROOT / "protos", ROOT / "orbit_net" / "proto", *options) == 0, capsys.readouterr().err
 
 
 def test_second_gen_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -88,22 +88,22 @@ def anyio_backend(request):
     return request.param
 
 
-async def test_hurried():
+async def test_one_second_timeout_does_not_expire():
     with anyio.fail_after(1):
         await turns(50)
 
 
-async def test_hurried_in_virtual_time(virtual_time):
-    await test_hurried()
+async def test_one_second_timeout_does_not_expire_in_virtual_time(virtual_time):
+    await test_one_second_timeout_does_not_expire()
 
 
-async def test_counting_seconds():
+async def test_fifty_loop_iterations_take_under_a_second():
     began = anyio.current_time()
     await turns(50)
     assert round(anyio.current_time() - began) == 0
 
 
-async def test_patient():
+async def test_long_timeout_does_not_expire():
     with anyio.fail_after(60):
         await anyio.sleep(0.05)
 """
@@ -115,10 +115,10 @@ def test_injecting_event_loop_stalls_fails_only_tests_that_depend_on_real_time(t
     (tmp_path / "test_some.py").write_text(STALLING, "utf-8")
     done = run_pytest(tmp_path, "-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio")
     assert re.findall(r"^FAILED \S+::(\S+)", done.stdout, re.MULTILINE) == [
-        "test_hurried[asyncio]",
-        "test_hurried[trio]",
-        "test_counting_seconds[asyncio]",
-        "test_counting_seconds[trio]",
+        "test_one_second_timeout_does_not_expire[asyncio]",
+        "test_one_second_timeout_does_not_expire[trio]",
+        "test_fifty_loop_iterations_take_under_a_second[asyncio]",
+        "test_fifty_loop_iterations_take_under_a_second[trio]",
     ], done.stdout + done.stderr
     assert "4 failed, 4 passed" in done.stdout
     assert done.stdout.count("in the turns [") == 4

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from importlib import import_module
 from typing import Any
 
+from orbit_net._base.strict_json import read_json
 from orbit_net.errors import EncodeError
 
 
@@ -35,6 +35,6 @@ def foreign_to_dict(message: Any, *, defaults: bool = False, proto_names: bool =
         if hasattr(message, "DESCRIPTOR"):
             # By position: protobuf 5 has renamed the second parameter.
             return import_module("google.protobuf.json_format").MessageToDict(message, defaults, proto_names)
-        return json.loads(message.to_json(always_emit_implicit=defaults, use_proto_field_name=proto_names))
+        return read_json(message.to_json(always_emit_implicit=defaults, use_proto_field_name=proto_names))
     except Exception as error:
         raise EncodeError(f"{type(message).__name__} cannot be encoded as JSON: {error}") from error

@@ -355,7 +355,7 @@ async def test_retry_replays_a_client_stream_and_continues_on_the_new_attempt():
         await finished(channel)
 
 
-async def test_sender_and_receiver_share_one_retry_backoff_and_attempt():
+async def test_failed_stream_is_retried_once_when_two_tasks_send_and_receive():
     async def script(peer):
         await peer.accept(INITIAL_WINDOW_SIZE=10)
         frame = await peer.read()

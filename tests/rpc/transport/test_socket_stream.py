@@ -219,7 +219,7 @@ async def test_socket_stream_exposes_local_and_remote_address_attributes(tmp_pat
         await stream.aclose()
 
 
-async def test_a_full_backlog_of_a_unix_socket_is_waited_for(tmp_path):
+async def test_connecting_to_a_unix_socket_waits_while_its_backlog_is_full(tmp_path):
     """The system refuses at once what TCP would have queued; somebody who accepts makes room."""
     path = str(tmp_path / "socket")
     with socket.socket(socket.AF_UNIX) as server, anyio.fail_after(HANG):

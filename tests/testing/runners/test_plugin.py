@@ -85,7 +85,7 @@ def test_pytest_plugin_provides_its_fixtures_unless_disabled(run):
     assert "channel_for" not in run("--fixtures", "-pno:orbit_net")
 
 
-PROGRAMS = ("lives_in_fixtures.py", "fixtures_of_the_plugin.py")
+PROGRAMS = ("resources_in_fixtures.py", "fixtures_of_the_plugin.py")
 
 
 @pytest.mark.slow

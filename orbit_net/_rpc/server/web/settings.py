@@ -9,6 +9,7 @@ from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.public import set_module
+from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import duration, instance, invalid_argument
 from orbit_net.errors import ConfigurationError
 
@@ -97,7 +98,7 @@ class WebSettings:
     def _copy_patch(self) -> None:
         instance("WebSettings.openapi_patch", self.openapi_patch, dict, optional=True)
         try:
-            object.__setattr__(self, "openapi_patch", json.loads(json.dumps(self.openapi_patch, allow_nan=False)))
+            object.__setattr__(self, "openapi_patch", read_json(json.dumps(self.openapi_patch, allow_nan=False)))
         except (TypeError, ValueError):
             raise invalid_argument("WebSettings.openapi_patch", self.openapi_patch, "a dict of JSON values") from None
 

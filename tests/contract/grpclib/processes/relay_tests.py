@@ -36,13 +36,13 @@ async def pair():
 
 
 @pytest.mark.asyncio
-async def test_a_fixture(stub):
+async def test_resource_opened_by_a_fixture_is_available_to_the_test(stub):
     assert (await stub.Say(Note(text="a"))).text == "Hello, a!"
 
 
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("text", ["a", "b"])
-async def test_a_fixture_of_the_module(pair, text):
+async def test_module_scoped_channel_serves_several_tests(pair, text):
     channel_for, channel = pair
     seen = []
 
@@ -62,15 +62,15 @@ class TestRelay(IsolatedAsyncioTestCase):
     async def asyncTearDown(self):
         await self.channel_for.__aexit__(None, None, None)
 
-    async def test_set_up(self):
+    async def test_channel_opened_in_unittest_setup_serves_calls(self):
         assert (await self.stub.Say(Note(text="a"))).text == "Hello, a!"
 
-    async def test_a_context_of_the_test(self):
+    async def test_channel_entered_by_a_unittest_method_serves_calls(self):
         stub = RelayStub(await self.enterAsyncContext(ChannelFor([Relay()])))
         assert (await stub.Say(Note(text="a"))).text == "Hello, a!"
 
 
-def test_a_loop_run_by_hand():
+def test_channel_works_across_run_until_complete_calls():
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     channel_for = ChannelFor([Relay()])

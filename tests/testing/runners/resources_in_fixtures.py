@@ -35,7 +35,7 @@ async def life(request):
     assert background() <= before
 
 
-async def test_a_fixture(life):
+async def test_resource_opened_by_a_fixture_is_available_to_the_test(life):
     """It is there."""
     assert life is not None
     await anyio.lowlevel.checkpoint()
@@ -52,5 +52,5 @@ async def crossed(request):
     await second.aclose()
 
 
-async def test_two_in_a_fixture(crossed):
+async def test_one_fixture_can_open_and_close_two_resources(crossed):
     """They do not mind."""
