@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
-from orbit_net._base.validation import duration, instance, invalid_argument
+from orbit_net._base.validation import Seconds, duration, instance, invalid_argument, seconds
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class WebSettings:
     json_proto_names: bool = False
     trusted_proxies: tuple[str, ...] = ()
     access_log: bool = False
-    event_keepalive: float = 15.0
+    event_keepalive: Seconds = seconds(15.0)
 
     def __post_init__(self) -> None:
         self._check_names(
