@@ -27,6 +27,7 @@ _SECRET: Final = re.compile(
 )
 
 LOGGERS: Final = (
+    "orbit_net.access",
     "orbit_net.calls",
     "orbit_net.client",
     "orbit_net.client.pool.connection_pool",
