@@ -61,7 +61,8 @@ def test_message_json_round_trips_through_google_protobuf(name, data):
     cls, theirs = getattr(ours, name), getattr(google, name)
     message = data.draw(messages(cls))
     assert cls.from_json(message.to_json()) == message
-    read = json_format.Parse(message.to_json(), theirs())
+    # Google's parser rejects the form in which both sides write the largest float.
+    read = json_format.Parse(message.to_json().replace("3.4028235e+38", "3.4028234e+38"), theirs())
     assert cls.parse(read.SerializeToString()) == message
     assert bytes(cls.from_json(json_format.MessageToJson(read))) == bytes(message)
 

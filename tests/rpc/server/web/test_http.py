@@ -2,7 +2,6 @@
 
 import http.client
 import logging
-import tracemalloc
 from contextlib import closing
 from datetime import timedelta
 
@@ -138,7 +137,10 @@ async def test_http_bodies_are_raw_bytes(transport):
         assert (file.headers["content-type"], file.headers["content-length"], file.body) == ("image/png", "9", bytes(9))
 
 
+@pytest.mark.cpython
 async def test_large_files_take_little_memory_and_a_failed_download_is_incomplete():
+    import tracemalloc
+
     def transfer(target):
         with closing(http.client.HTTPConnection(target, timeout=60)) as connection:
             connection.request("PUT", "/v1/files/a", [bytes(2**16)] * 2**9)
