@@ -19,7 +19,7 @@ from orbit_net.testing import ChannelFor
 def any_class(tmp_path_factory):
     folder = tmp_path_factory.mktemp("protos")
     text = 'syntax = "proto3"; import "google/protobuf/any.proto"; message Box { google.protobuf.Any item = 1; }'
-    (folder / "box.proto").write_text(text)
+    (folder / "box.proto").write_text(f"\n// PyPy runs this file,\n /* and must skip * comments. */ {text}")
     return load_protos(folder).google.protobuf.Any
 
 
