@@ -193,6 +193,7 @@ def test_no_call_hangs_and_no_exception_is_lost_under_stress(api):
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="not applicable: another collector")
+@pytest.mark.skipif("t" in getattr(sys, "abiflags", ""), reason="not applicable: the free-threaded collector")
 def test_gc_finalizers_run_in_the_thread_of_the_only_blocking_caller(target):
     program = f"""
 import threading
