@@ -138,8 +138,12 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
 
     def close(self) -> None:
         """Close the connection. Never raises, which would hide the error that is the reason for closing."""
+        file: Any = getattr(self, "_sock", None)
         with suppress(Exception):
             super().close()
+        # The driver only drops this file. A traceback may still refer to it, and would keep the socket open.
+        with suppress(Exception):
+            file.close()
         self.socket.close()
 
 
