@@ -200,6 +200,17 @@ def test_betterproto2_streaming_stub_methods_take_the_route_first():
         assert getattr(ServiceStub, name).__code__.co_varnames[:2] == ("self", "route")
 
 
+@relies_on("_sock")
+@pytest.mark.once
+def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():
+    """_cluster/state/postgres_connection.py closes that file."""
+    from inspect import getsource
+
+    from pg8000.core import CoreConnection
+
+    assert re.search(r"self\._sock = .*\.makefile\(", getsource(CoreConnection.__init__))
+
+
 @relies_on("_listeners", "_DispatchServerEvents", "_DispatchChannelEvents")
 @pytest.mark.parametrize("name", ["_DispatchServerEvents", "_DispatchChannelEvents"])
 def test_grpclib_listener_mapping_is_empty_until_a_listener_is_added(name):
