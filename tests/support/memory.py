@@ -10,8 +10,6 @@ from support.timeouts import HANG
 
 __all__ = ["HANG", "MemoryConnector", "in_memory", "memory_pair"]
 
-"""Seconds after which a test that hangs is cancelled, so that its stack tells where it hung."""
-
 
 @asynccontextmanager
 async def in_memory(

@@ -30,7 +30,7 @@ _MASK_ELEMENT: Final = 16
 """Characters of a FieldMask that count as one more element: each is converted separately."""
 
 elements_left: Final[ContextVar[int | None]] = ContextVar("orbit_net_json_elements", default=None)
-"""What remains of the element limit of the message being read, for the fields that JSON packs into strings."""
+"""The remaining element budget of the message being read, for the fields that JSON packs into strings."""
 
 
 class Invalid(Exception):

@@ -23,7 +23,7 @@ _log: Final = logging.getLogger("orbit_net.access")
 
 
 class Site:
-    """What an exchange needs of its server. The ``x-forwarded-`` headers count only from a trusted proxy."""
+    """The server settings that requests share. The ``x-forwarded-`` headers count only from a trusted proxy."""
 
     def __init__(self, settings: WebSettings, context: ServerContext, handlers: Mapping[str, Handler]) -> None:
         self.settings = settings
