@@ -7,9 +7,12 @@ from orbit_net._rpc.codec.codec import AnyCodec, Codec, MessageCodec, content_ty
 
 if TYPE_CHECKING:
     from orbit_net._rpc.codec.compilation import source_of
+    from orbit_net._rpc.codec.json_codec import JsonCodec
 else:
-    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._rpc.codec.compilation": ["source_of"]})
+    __getattr__, __dir__ = lazy_exports(
+        __name__, {"orbit_net._rpc.codec.compilation": ["source_of"], "orbit_net._rpc.codec.json_codec": ["JsonCodec"]}
+    )
 
-__all__ = ["AnyCodec", "Codec", "MessageCodec", "content_type_of", "source_of"]
+__all__ = ["AnyCodec", "Codec", "JsonCodec", "MessageCodec", "content_type_of", "source_of"]
 
 __path__: list[str] = []  # so that Python looks for moved submodules

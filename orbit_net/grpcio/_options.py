@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import os
+import sys
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -14,7 +16,9 @@ from urllib.parse import quote
 
 import anyio
 
+from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.client.config.method_table import USER_AGENT
+from orbit_net._rpc.transport.address import TcpAddress, parse_target
 from orbit_net._rpc.transport.credentials import Credentials
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net.client import (
@@ -202,6 +206,20 @@ async def _require_local(kind: LocalConnectionType, connection: Connection) -> N
         raise ConnectError(f"local credentials of type {kind.name} do not allow a connection to {connection.peer}")
 
 
+def _protocol(options: _Options, target: str, *, secure: bool) -> tuple[str, str]:
+    """Return the protocol and the target. A path after the protocol's name, as in ``connect/api``, is the prefix."""
+    chosen = options.text("orbit_net.protocol") or os.environ.get("ORBIT_NET_PROTOCOL") or "grpc"
+    name, slash, prefix = chosen.strip().partition("/")
+    if name.lower() not in ("grpc", "grpc-web", "connect"):
+        raise invalid_argument("orbit_net.protocol or ORBIT_NET_PROTOCOL", chosen, "grpc, grpc-web or connect")
+    if slash:
+        address = parse_target(target)
+        if not isinstance(address, TcpAddress):
+            raise ConfigurationError(f"the protocol {chosen!r} has a path, which needs a host and a port as the target")
+        target = f"{'https' if secure else 'http'}://{address.authority}/{prefix}"
+    return name.lower(), target
+
+
 def _failing_channel(status: Status, error: ConfigurationError) -> Channel:
     """Return a channel that never connects and fails each call: grpcio's constructors do not raise."""
     text = f"failed to create the channel: {error}"
@@ -224,6 +242,7 @@ def channel_factory(
     if target.lower().startswith(("xds:", "google-c2p:")):
         raise unsupported("xDS")
     try:
+        protocol, target = _protocol(given, target, secure=security.tls is not None)
         settings = _settings(given, compression, product)
         json = given.text("grpc.service_config")
         config = None if json is None else _service_config(json)
@@ -237,6 +256,7 @@ def channel_factory(
     make = partial(
         _Native,
         target,
+        protocol=protocol,
         settings=settings,
         service_config=config,
         balancing=_balancing(given.text("grpc.lb_policy_name"), config),
@@ -246,7 +266,8 @@ def channel_factory(
 
     def create() -> Channel:
         try:
-            return make(tls=None if security.tls is None else _Tls.for_client(security.tls(server_name=server_name)))
+            tls = None if security.tls is None else security.tls(server_name=server_name)
+            return make(tls=tls if tls is None or sys.platform == "emscripten" else _Tls.for_client(tls))
         except ConfigurationError as error:
             return _failing_channel(Status.UNAVAILABLE, error)
 

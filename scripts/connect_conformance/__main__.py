@@ -1,6 +1,6 @@
 """Run the Connect conformance suite against our server and our client, on asyncio and on trio, and through ASGI.
 
-The server gets all protocols, the client gRPC, and the ASGI application under uvicorn those that HTTP/1.1 carries.
+The server and the client get all protocols, and the ASGI application under uvicorn those that HTTP/1.1 carries.
 
 Usage: ``python scripts/connect_conformance [--mode MODE] [--loop LOOP] [options of connectconformance]``.
 
@@ -76,9 +76,10 @@ def _isolation() -> tuple[str, ...]:
 def _run(prefix: tuple[str, ...], mode: str, loop: str, options: list[str]) -> bool:
     """Run the cases of one mode on one event loop, print the result, and return whether all have passed."""
     side, argument = ("server", mode) if mode == "asgi" else (mode, loop)
-    suite = [_RUNNER, f"--conf={_HERE / f'{mode}.yaml'}", f"--mode={side}", "--max-servers=1", *options]
+    features = _HERE / ("asgi.yaml" if mode == "asgi" else "features.yaml")
+    suite = [_RUNNER, f"--conf={features}", f"--mode={side}", "--max-servers=1", *options]
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-    environment["PYTHONPATH"] = str(_FOLDER / "generated")
+    environment["PYTHONPATH"] = os.pathsep.join(map(str, (_FOLDER / "generated", _HERE.parents[1])))
     started = time.monotonic()
     result = subprocess.run(
         [*prefix, *suite, "--", sys.executable, _HERE / f"{side}.py", argument],

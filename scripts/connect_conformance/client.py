@@ -9,11 +9,13 @@ import traceback
 import anyio
 import anyio.to_thread
 from connectrpc.conformance import v1 as pb
+from connectrpc.conformance.v1 import services  # noqa: F401 - declares which methods allow GET
 from exchange import as_file, read_frame, to_headers, to_metadata, write_frame
 from google_.protobuf import Any
 from grpclib.const import Cardinality
 
-from orbit_net.client import Channel, ChannelSettings, TlsConfig
+from orbit_net.client import Channel, ChannelSettings, TlsConfig, WebProtocol
+from orbit_net.codec import JsonCodec
 from orbit_net.details import RichStatus
 from orbit_net.errors import RpcError
 
@@ -40,7 +42,16 @@ def channel_for(case: pb.ClientCompatRequest, folder: str) -> Channel:
         )
     limit = {"max_receive_message": case.message_receive_limit} if case.message_receive_limit else {}
     settings = ChannelSettings(compression=COMPRESSIONS.get(case.compression), **limit)
-    return Channel(f"{case.host}:{case.port}", settings=settings, tls=tls, proxy=None)
+    protocol = "grpc"
+    if case.protocol is not pb.Protocol.GRPC:
+        protocol = WebProtocol(
+            "connect" if case.protocol is pb.Protocol.CONNECT else "grpc-web",
+            http_version="1.1" if case.http_version == 1 else "2",
+            use_get=case.use_get_http_method,
+            half_duplex=True,
+        )
+    codec = JsonCodec() if case.codec is pb.Codec.JSON else None
+    return Channel(f"{case.host}:{case.port}", protocol=protocol, codec=codec, settings=settings, tls=tls, proxy=None)
 
 
 async def run_call(case: pb.ClientCompatRequest, call, requests: list, result: pb.ClientResponseResult) -> None:

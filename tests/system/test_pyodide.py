@@ -57,7 +57,7 @@ REFUSED = """\
 Unavailable: .*127.0.0.1:50051.*no sockets.*
 ConfigurationError: .*127.0.0.1:50051.*no sockets.*
 ConfigurationError: .*TLS.*ssl module.*
-ConfigurationError: .*no thread.*
+ConfigurationError: .*JSPI.*
 """
 
 

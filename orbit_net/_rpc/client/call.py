@@ -21,6 +21,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.client.interceptors import Interception
 from orbit_net._rpc.client.lifecycle import DELIVERED
 from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of
+from orbit_net._rpc.client.stream import headers_of
 from orbit_net._rpc.codec.codec import decode_failure
 from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2 import compression as codings
@@ -28,7 +29,7 @@ from orbit_net._rpc.http2.compression import decompress
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata, decode_metadata
 from orbit_net._rpc.interceptor import Hooked
-from orbit_net._rpc.transport.stream import Failure, Stream
+from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, RpcError
 from orbit_net.status import Status
 
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.grpclib_events import GrpclibEvents
     from orbit_net._rpc.client.lifecycle import Call
     from orbit_net._rpc.client.retry.budget import HedgingStats
-    from orbit_net._rpc.client.retry.call_stream import AttemptStream
+    from orbit_net._rpc.client.stream import AttemptStream
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.interceptor import CallHooks
@@ -142,7 +143,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         stream = self._call.stream
         if stream is None or (stream.headers is None and stream.trailers is None):
             return None
-        return MultiDict() if stream.headers is None else self._metadata(stream.headers)
+        return MultiDict() if (headers := headers_of(stream)) is None else self._metadata(headers)
 
     @property
     def trailing_metadata(self) -> Metadata | None:
@@ -171,7 +172,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         stream = self._call.stream
         if stream is None or (stream.headers is None and stream.trailers is None):
             return None
-        return RawMetadata.received(() if stream.headers is None else stream.headers.fields)
+        return RawMetadata.received(() if (headers := headers_of(stream)) is None else headers.fields)
 
     @property
     def raw_trailing_metadata(self) -> RawMetadata | None:
@@ -469,7 +470,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         :meta private:
         """
         stream = self._call.stream
-        if type(stream) is Stream:
+        if stream is not None and hasattr(stream, "watch"):  # not while hedged attempts run
             stream.watch(waiter)
 
     def __aiter__(self) -> Self:
@@ -534,7 +535,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     async def _dispatch_metadata(self, stream: AttemptStream, *, ended: bool = True) -> None:
         """Pass the headers, and the trailers if ``ended``, to the hooks, which may change the metadata."""
         if self._initial is None and (stream.headers is not None or stream.trailers is not None):
-            initial = MultiDict() if stream.headers is None else self._metadata(stream.headers)
+            initial = MultiDict() if (headers := headers_of(stream)) is None else self._metadata(headers)
             self._initial = await self._hooks.built_in.dispatch_initial_metadata(initial)
         if ended and self._trailing is None and stream.trailers is not None:
             trailing = self._metadata(stream.trailers)

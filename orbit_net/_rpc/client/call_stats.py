@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from orbit_net._base.observe.calls import Side
     from orbit_net._base.observe.topics import CallAudience
     from orbit_net._rpc.client.response import Outcome
+    from orbit_net._rpc.client.stream import ClientConnection, TransportStream
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.connection import Connection
     from orbit_net._rpc.transport.socket import Peer
-    from orbit_net._rpc.transport.stream import Stream, StreamMeter
+    from orbit_net._rpc.transport.stream import StreamMeter, StreamOutcome
 
 _log: Final = logging.getLogger("orbit_net.observe")
 
@@ -179,7 +179,7 @@ class CallRecorder:
 
     def open_stream(
         self,
-        connection: Connection,
+        connection: ClientConnection,
         previous: int,
         deadline: float | None,
         template: HeaderTemplate,
@@ -188,7 +188,7 @@ class CallRecorder:
         max_message: int | None,
         *,
         more: bool,
-    ) -> Stream:
+    ) -> TransportStream:
         """Open an attempt's stream with the headers that observers add, and start recording it."""
         attempt, added = None, self.added
         if self.observers:
@@ -305,7 +305,7 @@ class AttemptRecorder(Meter):
         self.fields = []
         self._deadline = deadline
 
-    def on_released(self, stream: Stream) -> None:
+    def on_released(self, stream: StreamOutcome) -> None:
         """End the attempt with the status of its stream."""
         if stream.ended:
             self.end(outcome_of(stream.trailers, stream.headers).status)

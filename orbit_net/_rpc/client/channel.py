@@ -60,6 +60,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.retry.budget import HedgingStats
     from orbit_net._rpc.client.transport import ClientTransport
+    from orbit_net._rpc.client.web.endpoint import WebEndpoint
+    from orbit_net._rpc.client.web.settings import WebProtocol
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.http2.metadata import MetadataLike
     from orbit_net._rpc.interceptor import Interceptor
@@ -110,22 +112,23 @@ def chosen_resolver(
 
 
 def chosen_credentials(
-    target: str, tls: TlsConfig | Credentials | None, pool: SubchannelPool | None
+    target: str, tls: TlsConfig | Credentials | None, pool: SubchannelPool | None, web: WebEndpoint | None = None
 ) -> Credentials | None:
     """Return the TLS credentials for a channel to ``target``, or None for plaintext.
 
     Raises :class:`ConfigurationError` for conflicting settings or unusable files.
     """
-    if tls is None and tls_for(target, None) is None:
+    if (tls is None and tls_for(target, None) is None) or (web is not None and web.uses_fetch):
         return None
-    from orbit_net._rpc.transport.credentials import Credentials  # noqa: PLC0415 - not needed for plaintext
+    from orbit_net._rpc.transport.credentials import Credentials, WebCredentials  # noqa: PLC0415 - only for TLS
 
     if not isinstance(tls, Credentials):
         instance("tls", tls, TlsConfig)
     chosen: TlsConfig | Credentials | None = tls_for(target, tls)
     if chosen is None or isinstance(chosen, Credentials):
         return chosen
-    return Credentials.for_client(chosen) if pool is None else pool.credentials(chosen)
+    kind = WebCredentials if web is not None and web.protocol.http_version is None else Credentials
+    return kind.for_client(chosen) if pool is None else pool.credentials(chosen)
 
 
 def transport_for(
@@ -205,6 +208,8 @@ class Channel(compat.CallMaker, Openable):
         target: ``host:port``, ``dns:///host:port``, ``ipv4:a:p,b:p``, ``ipv6:[a]:p``, ``unix:path``,
             ``unix-abstract:name``, ``static:a:p,b:p;weight=2``, ``http://host:port``, ``https://host:port`` (TLS), or a
             target with a registered scheme.
+        protocol: "grpc", or for networks and runtimes without it "grpc-web", "connect" or a :class:`WebProtocol`. With
+            these, an ``http`` or ``https`` target may have a path, which precedes that of each method.
         codec: Encodes and decodes messages. The default handles protobuf messages.
         status_details_codec: Decodes ``grpc-status-details-bin``, as in grpclib. By default details stay bytes.
         settings: Message limits, timeouts, keepalive and flow control.
@@ -247,6 +252,7 @@ class Channel(compat.CallMaker, Openable):
         self,
         target: str,
         *,
+        protocol: str | WebProtocol = "grpc",
         codec: AnyCodec | None = None,
         status_details_codec: Any = None,
         settings: ChannelSettings | None = None,
@@ -268,13 +274,21 @@ class Channel(compat.CallMaker, Openable):
             from orbit_net._rpc.client.balancer.config import check_balancing  # noqa: PLC0415 - rarely needed
 
             check_balancing("balancing", balancing)
-        resolver = chosen_resolver(target, resolver, connector, dial, proxy)
+        self.settings = settings or ChannelSettings()
+        origin, web = target, None
+        if protocol != "grpc":
+            from orbit_net._rpc.client.web import endpoint  # noqa: PLC0415 - most channels are native
+
+            own_route = any(each is not None for each in (connector, dial, resolver))
+            web = endpoint.WebEndpoint(protocol, target, self.settings, tls, proxy, own_route=own_route)
+            origin, connector, proxy = web.origin, web.connector or connector, web.proxy
+        self._web = web
+        resolver = chosen_resolver(origin, resolver, connector, dial, proxy)
         random = random or _RANDOM
         self.target = without_credentials(target)
         """The target without credentials, for logs and errors. A custom resolver receives the original."""
-        self.settings = settings or ChannelSettings()
         self.timers = Timers()
-        self.tls = chosen_credentials(target, tls, subchannels)
+        self.tls = chosen_credentials(origin, tls, subchannels, web)
         """The TLS credentials, or None for plaintext. ``tls.reload()`` rereads their files immediately."""
         self._own_config = _service_config(service_config)
         self.retries = ChannelRetries(self.settings.retry, self._own_config, self.timers, random)
@@ -291,7 +305,7 @@ class Channel(compat.CallMaker, Openable):
         self.transport: Subchannel | Balancer = transport_for(
             self.target,
             resolver,
-            Connectors(self.settings, self.tls, connector=connector, dial=dial, proxy=proxy),
+            Connectors(self.settings, self.tls, connector=connector, dial=dial, proxy=proxy, web=web),
             self.settings,
             plan=self._configure(None),
             configure=self._configure,
@@ -310,7 +324,8 @@ class Channel(compat.CallMaker, Openable):
         compat.install()
 
     def _method_table(self, authority: str, content_type: bytes) -> MethodTable:
-        return MethodTable(
+        make = MethodTable if self._web is None else self._web.method_table
+        return make(
             self._own_config,
             self.settings,
             scheme=b"https" if self.secure else b"http",
@@ -475,7 +490,7 @@ class Channel(compat.CallMaker, Openable):
     @property
     def secure(self) -> bool:
         """Whether the channel uses TLS."""
-        return self.tls is not None
+        return self.tls is not None or (self._web is not None and self._web.secure)
 
     # --- calls -----------------------------------------------------------------------------------
 
@@ -525,10 +540,8 @@ class Channel(compat.CallMaker, Openable):
         context = self.context if credentials is None else self.context.with_credentials(credentials)
         methods = context.methods
         # Hot path: read the cache directly, and call find() only on a miss.
-        if compression is None:
-            method = methods.known.get(name) or methods.find(name)
-        else:
-            method = methods.find_encoded(name, compression)
+        if compression is not None or (method := methods.known.get(name)) is None:
+            method = methods.find(name, compression, cardinality)
         if method.timeout is not None:
             effective = earliest(self.timers.now(), effective, method.timeout)
         if self.tally is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
     from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.stream import ClientConnection
+    from orbit_net._rpc.client.web.endpoint import WebEndpoint
     from orbit_net._rpc.transport.address import Address
     from orbit_net._rpc.transport.credentials import Credentials
 
@@ -37,7 +40,7 @@ _log: Final = logging.getLogger("orbit_net.client")
 class Connectors:
     """Builds the connectors of one channel from its ``connector``, ``dial``, ``proxy`` and TLS arguments."""
 
-    __slots__ = ("_connector", "_dial", "_proxy", "_settings", "_shared", "_tls")
+    __slots__ = ("_connector", "_dial", "_proxy", "_settings", "_shared", "_tls", "_web")
 
     def __init__(
         self,
@@ -47,12 +50,14 @@ class Connectors:
         connector: Connector | None,
         dial: Callable[[Address], Awaitable[ByteStream]] | None,
         proxy: str | None,
+        web: WebEndpoint | None = None,
     ) -> None:
         self._settings = settings
         self._tls = tls
         self._connector = connector
         self._dial = dial
         self._proxy = proxy
+        self._web = web
         # A custom connector's destination is unknown, so its connections are never shared with other channels.
         opener = dial if connector is None else object()
         self._shared = (opener, proxy, settings.wire(), settings.upkeep(), settings.connect_timeout, settings.backoff)
@@ -63,10 +68,12 @@ class Connectors:
         The certificate must match ``server_name``, by default the host. ``name`` identifies the server in errors.
         """
         # TLS wraps any byte stream, including a proxy tunnel, so the proxy sees only ciphertext.
-        plain = self._plain(address)
-        if self._tls is None:
-            return plain
-        return partial(self._tls.connect, plain, server_name or address.server_name, name or str(address))
+        connector, web = self._plain(address), self._web
+        if self._tls is not None:
+            connector = partial(self._tls.connect, connector, server_name or address.server_name, name or str(address))
+            if web is not None:
+                connector = partial(connector, alpn=web.alpn)
+        return connector if web is None else _WebConnector(connector, web)
 
     def _plain(self, address: Address) -> Connector:
         if self._connector is not None:
@@ -83,7 +90,19 @@ class Connectors:
 
     def key(self, endpoint: ResolvedEndpoint) -> Hashable:
         """Return a key that is equal for endpoints whose connections are interchangeable."""
-        return endpoint.addresses, None if self._tls is None else (self._tls, endpoint.server_name), self._shared
+        tls = None if self._tls is None else (self._tls, endpoint.server_name)
+        return endpoint.addresses, tls, self._shared, None if self._web is None else self._web.protocol
+
+
+@dataclass(frozen=True, slots=True)
+class _WebConnector:
+    """A connector whose byte streams carry a web protocol."""
+
+    connector: Connector
+    web: WebEndpoint
+
+    def __call__(self) -> Awaitable[ByteStream]:
+        return self.connector()
 
 
 Connector: TypeAlias = "Callable[[], Awaitable[ByteStream]]"
@@ -125,8 +144,8 @@ class Dialer:
         routes: Sequence[Route],
         slower: int,
         tasks: Tasks,
-        run: Callable[[Connection], Coroutine[Any, Any, None]],
-    ) -> tuple[str, Connection]:
+        run: Callable[[ClientConnection], Coroutine[Any, Any, None]],
+    ) -> tuple[str, ClientConnection]:
         """Return the route and connection of the first attempt that receives the server's SETTINGS.
 
         Connections that lose the race, or whose dial is cancelled, are closed.
@@ -162,9 +181,9 @@ class Dialer:
         routes: Sequence[Route],
         slower: int,
         tasks: Tasks,
-        run: Callable[[Connection], Coroutine[Any, Any, None]],
-    ) -> tuple[str, Connection]:
-        async def attempt(route: str, connector: Connector) -> tuple[str, Connection]:
+        run: Callable[[ClientConnection], Coroutine[Any, Any, None]],
+    ) -> tuple[str, ClientConnection]:
+        async def attempt(route: str, connector: Connector) -> tuple[str, ClientConnection]:
             return route, await self._open(connector, slower, tasks, run)
 
         won, errors = await race(
@@ -185,8 +204,8 @@ class Dialer:
         connector: Connector,
         slower: int,
         tasks: Tasks,
-        run: Callable[[Connection], Coroutine[Any, Any, None]],
-    ) -> Connection:
+        run: Callable[[ClientConnection], Coroutine[Any, Any, None]],
+    ) -> ClientConnection:
         """Open one ready connection, or raise :class:`NetworkError`."""
         limit = self._settings.connect_timeout
         try:
@@ -195,7 +214,8 @@ class Dialer:
         except NetworkError:
             raise
         except TimeoutError:
-            raise ConnectError(f"no HTTP/2 connection to {self._name} within {limit:g} s") from None
+            version = "HTTP" if isinstance(connector, _WebConnector) else "HTTP/2"
+            raise ConnectError(f"no {version} connection to {self._name} within {limit:g} s") from None
         except OrbitError as error:
             raise ConnectError(f"cannot connect to {self._name}: {error}") from error
         except BaseException as error:
@@ -207,17 +227,17 @@ class Dialer:
         connector: Connector,
         slower: int,
         tasks: Tasks,
-        run: Callable[[Connection], Coroutine[Any, Any, None]],
-    ) -> Connection:
+        run: Callable[[ClientConnection], Coroutine[Any, Any, None]],
+    ) -> ClientConnection:
         """Connect, wait for the server's SETTINGS, and authenticate."""
         changed, settings = Signal(), self._settings
-        connection = Connection(
-            await connector(),
-            client=True,
-            settings=settings.wire(),
-            upkeep=settings.upkeep(slower=slower),
-            on_change=changed.set,
-        )
+        http2 = partial(Connection, client=True, settings=settings.wire(), upkeep=settings.upkeep(slower=slower))
+        connection: ClientConnection
+        if isinstance(connector, _WebConnector):
+            connection = await connector.web.open(connector, http2)
+        else:
+            connection = http2(await connector())
+        connection.on_change = changed.set
         tasks.start_soon(run, connection)
         try:
             # An accepted TCP connection proves little: a load balancer or the kernel's backlog may have accepted it.
@@ -227,6 +247,7 @@ class Dialer:
                     raise self._refusal(connection)
                 await changed.wait()
             if settings.authenticate is not None:
+                assert isinstance(connection, Connection)  # a web channel rejects this setting
                 await settings.authenticate(connection)
         except BaseException:
             # The connection runs in the channel's task group, which outlives this attempt.
@@ -234,9 +255,8 @@ class Dialer:
             raise
         return connection
 
-    def _refusal(self, connection: Connection) -> ConnectError:
+    def _refusal(self, connection: ClientConnection) -> ConnectError:
         if connection.error is None:
-            going = connection.wire.goaway_received is not None
-            reason = "the server is going away" if going else "the connection was closed"
+            reason = "the server is going away" if connection.going_away else "the connection was closed"
             return ClosedBeforeUse(f"no gRPC connection to {self._name}: {reason}")
         return ConnectError(f"no gRPC connection to {self._name}: {connection.error}")

@@ -45,12 +45,10 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
     from orbit_net._rpc.client.response import Outcome
     from orbit_net._rpc.client.retry.budget import HedgingStats
-    from orbit_net._rpc.client.retry.call_stream import AttemptStream
+    from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
     from orbit_net._rpc.client.transport import StreamSource
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.connection import Connection
     from orbit_net._rpc.transport.socket import Peer
-    from orbit_net._rpc.transport.stream import Stream
     from orbit_net._rpc.transport.timers import Timer
     from orbit_net.errors import OrbitError
 
@@ -99,7 +97,7 @@ class Call:
     failure: Failure | None = None
     hedging: HedgingStats | None = None
     recorder: CallRecorder | None = None
-    tried: Sequence[Connection] = ()
+    tried: Sequence[ClientConnection] = ()
     """Connections of concurrent attempts: always empty, since retries do not overlap."""
     picked_context: Callable[[], CallContext] | None = None
     """For a pooled call: returns the context of the channel that its watcher picked. It has the same timers."""
@@ -111,7 +109,7 @@ class Call:
     _waiters = 0
     _more = False  # a message follows the headers immediately
     _corked = False
-    _unflushed: Connection | None = None  # has headers that were queued while corked
+    _unflushed: ClientConnection | None = None  # has headers that were queued while corked
 
     def __init__(
         self,
@@ -268,7 +266,7 @@ class Call:
 
     # --- called by the transport, the hedged attempts and the timers -----------------------------
 
-    def begin(self, connection: Connection) -> Stream | None:
+    def begin(self, connection: ClientConnection) -> TransportStream | None:
         """Open the attempt's stream on ``connection``. Return None if the headers cannot be sent."""
         retry_state = self._retry_state
         if self._corked:
@@ -285,7 +283,7 @@ class Call:
         self.attach(stream, connection.peer)
         return stream
 
-    def open_stream(self, connection: Connection, previous: int) -> Stream:
+    def open_stream(self, connection: ClientConnection, previous: int) -> TransportStream:
         """Send the headers of an attempt that follows ``previous`` others."""
         method, deadline = self._method, self._attempt_deadline
         headers = method.template, self.fields, attempt_headers(self._timers, deadline, previous), method.max_receive

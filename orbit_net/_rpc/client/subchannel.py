@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.client.dialer import Connector, Route
     from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.stream import ClientConnection
     from orbit_net._rpc.client.transport import PendingCall
-    from orbit_net._rpc.transport.connection import Connection
     from orbit_net.errors import OrbitError
 
 
@@ -129,8 +129,8 @@ class Subchannel:
         self._scope: anyio.CancelScope | None = None
         self._backoff: anyio.CancelScope | None = None
         self._backoff_earliest = 0.0
-        self._current: Connection | None = None
-        self._connections: dict[Connection, None] = {}
+        self._current: ClientConnection | None = None
+        self._connections: dict[ClientConnection, None] = {}
         self._ended = Signal()
         self._queue: OrderedDict[PendingCall, None] = OrderedDict()
 
@@ -160,17 +160,17 @@ class Subchannel:
                 observer(self)
 
     @property
-    def connections(self) -> tuple[Connection, ...]:
+    def connections(self) -> tuple[ClientConnection, ...]:
         """The connections that are open or draining."""
         return tuple(self._connections)
 
     @property
     def capacity(self) -> int | None:
         """The server's limit on concurrent streams; None without a connection."""
-        return None if self._current is None else self._current.wire.peer.max_concurrent_streams
+        return None if self._current is None else self._current.capacity
 
     @property
-    def connection(self) -> Connection | None:
+    def connection(self) -> ClientConnection | None:
         """The connection for new calls, if there is one."""
         return self._current
 
@@ -340,7 +340,7 @@ class Subchannel:
         self._adopt(connection)
         return None
 
-    def _adopt(self, connection: Connection) -> None:
+    def _adopt(self, connection: ClientConnection) -> None:
         if self.state is Connectivity.SHUTDOWN:
             connection.close("the channel was closed")
             return
@@ -351,7 +351,7 @@ class Subchannel:
         self.state = Connectivity.READY
         self._on_change()
 
-    async def _run(self, connection: Connection) -> None:
+    async def _run(self, connection: ClientConnection) -> None:
         self._connections[connection] = None
         try:
             await connection.run()
@@ -362,7 +362,7 @@ class Subchannel:
             self.counters.add(connection.counters)
             self._slow_keepalive(connection)
 
-    def _slow_keepalive(self, connection: Connection) -> None:
+    def _slow_keepalive(self, connection: ClientConnection) -> None:
         """Double the keepalive interval of later connections after ``too_many_pings`` (gRFC A8)."""
         if connection.pinged_too_often:
             connection.pinged_too_often = False
@@ -377,7 +377,7 @@ class Subchannel:
             self._current = None
             if self.state is Connectivity.READY:
                 # Neither an error nor GOAWAY: our idle timeout closed it.
-                self.rested = current.error is None and current.wire.goaway_received is None
+                self.rested = current.error is None and not current.going_away
                 self.state = Connectivity.IDLE
                 if self._queue:
                     self.connect()
@@ -413,7 +413,7 @@ class Subchannel:
                 if self._queue:
                     self.connect()
 
-    def _retire(self, connection: Connection) -> None:
+    def _retire(self, connection: ClientConnection) -> None:
         def close_when_idle() -> None:
             if not connection.open_streams and connection.lives:
                 connection.on_change = None

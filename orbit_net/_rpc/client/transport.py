@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from orbit_net._rpc.client.stream import ClientConnection, TransportStream
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.connection import Connection
-    from orbit_net._rpc.transport.stream import Stream
     from orbit_net.errors import OrbitError
 
 Pending = TypeVar("Pending", contravariant=True)
@@ -33,10 +32,10 @@ class PendingCall(Protocol):
         """The key for ring hash balancing."""
 
     @property
-    def tried(self) -> Sequence[Connection]:
+    def tried(self) -> Sequence[ClientConnection]:
         """The connections of the call's other attempts, which a pick should avoid."""
 
-    def begin(self, connection: Connection) -> Stream | None:
+    def begin(self, connection: ClientConnection) -> TransportStream | None:
         """Open a stream on ``connection``, which has a free one. Return None if it cannot be opened."""
 
     def refuse(self, error: OrbitError) -> None:

@@ -52,6 +52,11 @@ def compress(message: bytes, encoding: str) -> bytes:
     return marked
 
 
+def stored(message: bytes, encoding: str) -> bytes:
+    """Return ``message`` in the format of ``encoding``, but not compressed."""
+    return zlib.compress(message, 0, _WINDOW_BITS[encoding])
+
+
 def decompress(message: bytes, encoding: str | None, accepted: Collection[str], limit: int) -> bytes:
     """Decompress a received message.
 

@@ -101,7 +101,7 @@ class H2Connection:
     # --- receiving ---
 
     def keep_bodies(self, is_raw: Callable[[HeaderBlock], bool]) -> None:
-        """Report the DATA of the requests whose headers satisfy ``is_raw`` unchanged, in place of messages."""
+        """Report the DATA of the streams whose headers satisfy ``is_raw`` unchanged, in place of messages."""
         self._receiver.is_raw = is_raw
 
     def tick(self, now: float) -> None:

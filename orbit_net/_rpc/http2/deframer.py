@@ -151,7 +151,7 @@ class Deframer:
 
 
 class RawBody(Deframer):
-    """Replaces the deframer for a request that is not native gRPC, and passes on each payload as it is.
+    """Replaces the deframer for a body that is not native gRPC, and passes on each payload as it is.
 
     While ``lingers`` is set, a response that ends before the request does not reset the stream.
     """

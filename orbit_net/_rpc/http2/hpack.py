@@ -182,6 +182,8 @@ _CHANGES: Final = 8
 """The most fields in which a block may differ from the previous one and still be decoded incrementally."""
 
 # Values that must never be entered into a table, ours or a proxy's (RFC 7541 §7.1.3).
+_MAX_TEMPLATES: Final = 2_048
+"""Cached encodings per connection. Each GET has a template of its own, as has each generated path."""
 _SECRET: Final = frozenset({b"authorization", b"cookie", b"proxy-authorization", b"set-cookie", b"x-api-key"})
 
 
@@ -261,7 +263,7 @@ class HeaderEncoder:
             # hpack indexes whatever is not sensitive. Without room, what is in a table already is still referred to.
             fields = [(name, value, not _is_indexed(table, name, value)) for name, value in template.fields]
         block = self._encoder.encode(fields[: template.pseudo]), self._encoder.encode(fields[template.pseudo :])
-        if _unchanged(table, before):
+        if _unchanged(table, before) and len(self._encoded) < _MAX_TEMPLATES:
             self._encoded[template] = block
         else:
             self._encoded.clear()

@@ -5,6 +5,7 @@ Source: PROTOCOL-HTTP2 "Responses", *http-grpc-status-mapping*; media types by R
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -17,17 +18,25 @@ if TYPE_CHECKING:
 
 
 _MEDIA_TYPE: Final = b"application/grpc"
-_ENOUGH: Final = 1_024
+ENOUGH: Final = 1_024
 """Bytes of the body that are kept. A longer body ends the call without waiting for the rest."""
 _LINE: Final = 200
 """Characters of its first line that go into a status."""
+_TITLE: Final = re.compile(rb"(?i)<title>([^<]+)</title>")
+_PRIVATE: Final = re.compile(rb"(?<=//)[^/?#]*@|[?#;].*")
+"""The parts of a URL that may hold credentials."""
 
 
 @lru_cache(maxsize=64)
 def is_grpc(content_type: bytes | None) -> bool:
     """Whether a content type is ``application/grpc``, alone or followed by ``+`` or ``;``, in whatever case."""
-    media_type = (content_type or b"").partition(b";")[0].strip(b" \t").lower()
-    return media_type == _MEDIA_TYPE or media_type.startswith(_MEDIA_TYPE + b"+")
+    kind = media_type(content_type)
+    return kind == _MEDIA_TYPE or kind.startswith(_MEDIA_TYPE + b"+")
+
+
+def media_type(content_type: bytes | None) -> bytes:
+    """Return a content type in lower case and without its parameters."""
+    return (content_type or b"").partition(b";")[0].strip(b" \t").lower()
 
 
 def http_fault(block: HeaderBlock) -> tuple[Status, str] | None:
@@ -54,8 +63,8 @@ class NonGrpcBody(Deframer):
 
     def feed(self, data: bytes, position: int, end: int, messages: list[bytes]) -> None:
         """Buffer the start of the body. Raises :class:`MessageError` once there is enough."""
-        self._body += data[position : min(end, position + _ENOUGH - len(self._body))]
-        if len(self._body) >= _ENOUGH:
+        self._body += data[position : min(end, position + ENOUGH - len(self._body))]
+        if len(self._body) >= ENOUGH:
             raise self._error()
 
     def finish(self, trailers: HeaderBlock | None) -> HeaderBlock:
@@ -72,9 +81,17 @@ class NonGrpcBody(Deframer):
         fault = http_fault(self._headers)
         assert fault is not None
         status, text = fault
-        # A compressed body is not readable text.
-        line = "" if self._headers.get(b"content-encoding") else _first_line(self._body)
-        return MessageError(status, f"{text}: {line}" if line else text)
+        return MessageError(status, text + describe_page(self._headers, self._body))
+
+
+def describe_page(head: HeaderBlock, body: bytes) -> str:
+    """Return the end of a status message: where a redirect leads, or a page's title or first line."""
+    if head.pseudo.get(b":status", b"")[:1] == b"3" and (location := head.get(b"location")):
+        return f": a redirect to {_first_line(_PRIVATE.sub(b'', location))}, which is not followed"
+    title = _TITLE.search(body, 0, ENOUGH)
+    # A compressed body is not readable text.
+    line = "" if head.get(b"content-encoding") else _first_line(title[1] if title else body[:ENOUGH])
+    return f": {line}" if line else ""
 
 
 def _first_line(body: bytes) -> str:

@@ -531,7 +531,9 @@ class Receiver:
             return
         stream.receive_phase = step
         if not ends:
-            if not is_grpc(block.get(b"content-type")):
+            if self.is_raw is not None and self.is_raw(block):
+                stream.deframer = RawBody(0)
+            elif not is_grpc(block.get(b"content-type")):
                 # Not a gRPC response: report no headers, and collect the body for the status.
                 stream.deframer = NonGrpcBody(block)
                 return

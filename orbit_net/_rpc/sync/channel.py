@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.client.resolver import Resolver, ResolveSettings
     from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.web.settings import WebProtocol
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.sync.loop_thread import LoopThread
@@ -52,6 +53,7 @@ class Channel(BlockingResource[AsyncChannel]):
         self,
         target: str,
         *,
+        protocol: str | WebProtocol = "grpc",
         codec: AnyCodec | None = None,
         status_details_codec: Any = None,
         settings: ChannelSettings | None = None,
@@ -66,6 +68,7 @@ class Channel(BlockingResource[AsyncChannel]):
         make = partial(
             AsyncChannel,
             target,
+            protocol=protocol,
             codec=codec,
             status_details_codec=status_details_codec,
             settings=settings,

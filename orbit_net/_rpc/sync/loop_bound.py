@@ -120,7 +120,7 @@ def _may_reach(target: str, served: str) -> bool:
     if not port.isdigit():  # a Unix socket
         return target.rpartition(":")[2].lstrip("/") == port.lstrip("/")
     names = (host, "localhost", "127.0.0.1", "[::1]", "[::]", "0.0.0.0", socket.gethostname())
-    return target.endswith(tuple(f"{name}:{port}" for name in names))
+    return any(f"{name}:{port}/" in f"{target}/" for name in names)  # a URL may continue with a path
 
 
 class BlockingResource(Generic[Kind]):

@@ -18,7 +18,7 @@ import anyio.lowlevel
 from orbit_net._base.fork import call_in_child
 from orbit_net._base.log.filter import avoid_locked_handlers
 from orbit_net._rpc.sync.loop_thread import LoopThread, current_loop, running
-from orbit_net._rpc.sync.threads import is_starting
+from orbit_net._rpc.sync.threads import Threads, is_starting
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 MAIN: Final = 0
 _SERVERS: Final = -1
 _MAX_LOOPS: Final = 8
+_IN_BROWSER: Final = sys.platform == "emscripten"
 
 # A finalizer may call while its thread is importing, and the loop would then wait for that import. So everything
 # that a call needs is imported here.
@@ -51,7 +52,20 @@ def numbered(number: int) -> LoopThread:
         return loop
     if _has_ended or sys.is_finalizing():
         raise ConfigurationError("there is no event loop for a blocking call: the program is exiting")
-    return _loops.setdefault((number, generation), LoopThread())
+    return _loops.setdefault((number, generation), _new_loop())
+
+
+def _new_loop() -> LoopThread:
+    if _IN_BROWSER:
+        from orbit_net._rpc.sync.browser import BrowserLoop  # noqa: PLC0415 - only for Pyodide
+
+        return BrowserLoop()
+    return LoopThread()
+
+
+def start_thread(function: Callable[[], object]) -> None:
+    """Run a function that may block. Raises :class:`RuntimeError` if no thread can be started."""
+    (numbered(MAIN).threads if _IN_BROWSER else Threads()).start(function)
 
 
 def loop_thread() -> LoopThread:
@@ -60,7 +74,7 @@ def loop_thread() -> LoopThread:
         loop = numbered(number)
         if loop.can_be_awaited() and not loop.threads.is_helper():
             return loop
-        if loop.threads.is_green:
+        if loop.threads.is_green or _IN_BROWSER:
             loop.check_caller()
             return loop
     raise ConfigurationError(f"blocking calls are nested more than {_MAX_LOOPS} deep, as by an interceptor that calls")
@@ -74,7 +88,7 @@ def server_loop() -> LoopThread:
 
 def _thread_starter() -> Callable[..., object] | None:
     loop = current_loop()
-    return None if loop is None else loop.threads.start
+    return None if loop is None or _IN_BROWSER else loop.threads.start
 
 
 class _Exit:

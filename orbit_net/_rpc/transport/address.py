@@ -181,7 +181,8 @@ def _url(target: str, default_port: int) -> TcpAddress:
     # Reject a path, query or fragment instead of silently ignoring it.
     more = parts.path not in ("", "/") or parts.query or parts.fragment
     if not host or not _is_host(host) or more:
-        raise ConfigurationError(f"the target {target!r} must be a scheme, a host and a port, and nothing else")
+        hint = "; only the protocols grpc-web and connect allow a path" if parts.path.strip("/") else ""
+        raise ConfigurationError(f"the target {target!r} must be a scheme, a host and a port, and nothing else{hint}")
     return TcpAddress(host, default_port if port is None else port)
 
 

@@ -314,6 +314,16 @@ class Connection:
         return self.usable and self.wire.peer.received
 
     @property
+    def going_away(self) -> bool:
+        """Whether the peer has sent GOAWAY."""
+        return self._state.goaway_received is not None
+
+    @property
+    def capacity(self) -> int:
+        """The peer's limit on concurrent streams."""
+        return self.wire.peer.max_concurrent_streams
+
+    @property
     def can_open(self) -> bool:
         """Whether a new HTTP/2 stream can be opened on this connection now."""
         return not (self.closed or self._ending or self._is_cancelled()) and self._state.can_open

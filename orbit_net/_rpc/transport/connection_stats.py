@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net._base.observe.connections import ConnectionDrained, ConnectionLost, ConnectionOpened
 
 if TYPE_CHECKING:
     from orbit_net._base.observe.calls import Side
     from orbit_net._base.observe.topics import Audience
-    from orbit_net._rpc.transport.connection import Connection
+    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net.errors import OrbitError
 
 
 _CLOSED: Final = "the connection was closed by the peer"
 """The error text of a connection that has read EOF."""
+
+
+class _Reported(Protocol):
+    peer: Peer
+    error: OrbitError | None
+
+    @property
+    def going_away(self) -> bool: ...
+    async def wait_closed(self) -> None: ...
 
 
 class ConnectionReport:
@@ -21,7 +31,7 @@ class ConnectionReport:
 
     __slots__ = ("_audience", "_connection", "_ended", "_side", "_target")
 
-    def __init__(self, audience: Audience, side: Side, target: str, connection: Connection) -> None:
+    def __init__(self, audience: Audience, side: Side, target: str, connection: _Reported) -> None:
         self._audience = audience
         self._side: Side = side
         self._target = target
@@ -44,7 +54,7 @@ class ConnectionReport:
         facts = self._side, self._target, self._connection.peer
         error = str(self._connection.error or "")
         # EOF after a GOAWAY is a graceful close too.
-        if error == _CLOSED and self._connection.wire.goaway_received is not None:
+        if error == _CLOSED and self._connection.going_away:
             error = ""
         self._audience.tell(ConnectionLost(*facts, error) if error else ConnectionDrained(*facts))
 

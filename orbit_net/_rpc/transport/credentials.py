@@ -196,7 +196,7 @@ class Credentials:
         self._server = server
         self._current = config  # with the provider's latest material
         self._last_error: object = None
-        self._unchecked: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
+        self._variants: dict[object, tuple[ssl.SSLContext, ssl.SSLContext]] = {}
         self._new_lock()
         reset_in_child(self, Credentials._new_lock)
         self._watched = anyio.Lock()
@@ -304,24 +304,27 @@ class Credentials:
         await stream.handshake()
         return stream
 
-    async def connect(self, connector: Callable[[], Awaitable[ByteStream]], host: str, target: str) -> TlsStream:
+    async def connect(
+        self, connector: Callable[[], Awaitable[ByteStream]], host: str, target: str, *, alpn: tuple[str, ...] = ("h2",)
+    ) -> TlsStream:
         """Open a stream with ``connector()`` and perform the client's TLS handshake with ``host``.
 
-        Raises :class:`ConnectError`, which names ``target`` and the check that failed.
+        ``alpn`` has the protocols to offer. Raises :class:`ConnectError`, which names ``target`` and the failed check.
         """
         await self._before_handshake()
         name, context = host_of(self.config.server_name or host), self._context
         # OpenSSL's wildcards match no label with an underscore; those of grpcio and Go do.
         own_check = "_" in name.partition(".")[0] and self._owns_context and context.check_hostname
-        if own_check:
-            context = await self._without_name_check(target)
+        if own_check or (alpn != self._protocols and self._owns_context):
+            context = await self._variant(target, alpn, check_name=not own_check)
         transport = await connector()
         stream = TlsStream(
             transport,
             context,
             host=name,
             has_certificate=self._current.certificate is not None,
-            needs_alpn=self.needs_alpn,
+            needs_alpn=self.needs_alpn and "http/1.1" not in alpn,
+            protocols=alpn,
         )
         try:
             await stream.handshake()
@@ -333,23 +336,25 @@ class Credentials:
             raise ConnectError(f"no TLS connection to {target}: {text}")
         return stream
 
-    async def _without_name_check(self, target: str) -> ssl.SSLContext:
-        """Return a copy of the context that verifies the chain but leaves the host name check to the caller."""
-        context = self._context
-        if self._unchecked is None or self._unchecked[0] is not context:
+    async def _variant(self, target: str, alpn: tuple[str, ...], *, check_name: bool) -> ssl.SSLContext:
+        """Return a copy of the shared context that offers ``alpn``, and may leave the host name check to the caller."""
+        context, key = self._context, (alpn, check_name)
+        known = self._variants.get(key)
+        if known is None or known[0] is not context:
             try:
-                unchecked = await run_blocking(self._build)
+                variant = await run_blocking(self._build)
             except ConfigurationError as error:
-                if self._unchecked is None:
+                if known is None:
                     raise ConnectError(f"no TLS connection to {target}: {error}") from error
             else:
-                unchecked.check_hostname = False
-                self._unchecked = context, unchecked
-        return self._unchecked[1]
+                variant.set_alpn_protocols(alpn)
+                variant.check_hostname = variant.check_hostname and check_name
+                self._variants[key] = context, variant
+        return self._variants[key][1]
 
 
 class WebCredentials(Credentials):
-    """The credentials of a server that also accepts HTTP/1.1, with or without ALPN."""
+    """The credentials of a server or client that also accepts HTTP/1.1, with or without ALPN."""
 
     needs_alpn: ClassVar[bool] = False
     _protocols: ClassVar[tuple[str, ...]] = ("h2", "http/1.1")

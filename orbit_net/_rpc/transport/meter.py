@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import MutableSequence
 
     from orbit_net._base.observe.call_record import CallObserver
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.stream import StreamOutcome
     from orbit_net.status import Status
 
 
@@ -82,7 +82,7 @@ class Meter:
                 except BaseException as error:  # noqa: BLE001 - an observer must not fail the call
                     failed(observer, error)
 
-    def on_released(self, stream: Stream) -> None:
+    def on_released(self, stream: StreamOutcome) -> None:
         """Called when the stream is released, if ``ends`` is set."""
 
     def __repr__(self) -> str:

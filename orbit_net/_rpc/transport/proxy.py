@@ -18,13 +18,15 @@ from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
 
 ENVIRONMENT: Final = "environment"
 """The ``proxy`` value that selects the proxy from environment variables."""
 
 _PROXIES: Final = ("grpc_proxy", "https_proxy", "HTTPS_PROXY")
+PLAINTEXT_PROXIES: Final = ("grpc_proxy", "http_proxy")
+"""For plaintext HTTP/1.1. Not ``HTTP_PROXY``, which a request can set under CGI (CVE-2016-5385)."""
 _EXCEPTIONS: Final = ("no_grpc_proxy", "no_proxy", "NO_PROXY")
 """In order of precedence: the first non-empty variable is used."""
 _DEFAULT_PORT: Final = 80
@@ -47,7 +49,9 @@ class Proxy:
         return f"http://{'***@' if self.authorization else ''}{self.address}"
 
 
-def choose_proxy(proxy: str | None, target: str, environ: Mapping[str, str]) -> tuple[Proxy, TcpAddress] | None:
+def choose_proxy(
+    proxy: str | None, target: str, environ: Mapping[str, str], names: Sequence[str] = _PROXIES
+) -> tuple[Proxy, TcpAddress] | None:
     """Return the proxy for a target and the address to tunnel to, or None to connect directly.
 
     ``proxy`` is a URL, None, or :data:`ENVIRONMENT`. The latter uses ``grpc_proxy``, ``https_proxy`` or ``HTTPS_PROXY``
@@ -57,15 +61,15 @@ def choose_proxy(proxy: str | None, target: str, environ: Mapping[str, str]) -> 
     if proxy is None:
         return None
     if proxy == ENVIRONMENT:
-        return _from_environment(target, environ)
+        return _from_environment(target, environ, names)
     address = parse_target(target)
     if not isinstance(address, TcpAddress):
         raise ConfigurationError(f"the target {target!r} is a Unix socket, which cannot be reached through a proxy")
     return parse_proxy(proxy, "proxy"), _checked_host(address)
 
 
-def _from_environment(target: str, environ: Mapping[str, str]) -> tuple[Proxy, TcpAddress] | None:
-    name = next((name for name in _PROXIES if environ.get(name)), None)
+def _from_environment(target: str, environ: Mapping[str, str], names: Sequence[str]) -> tuple[Proxy, TcpAddress] | None:
+    name = next((name for name in names if environ.get(name)), None)
     if name is None or not re.match(_NAMED, target):
         return None
     address = parse_target(target)

@@ -149,7 +149,7 @@ def need_sockets(address: Address) -> None:
     In a browser, sockets can be made and connected but never carry data. Python on Windows has no Unix sockets.
     """
     if sys.platform == "emscripten":
-        raise OSError("Python has no sockets in a browser")
+        raise OSError("Python has no sockets in a browser, where a channel needs the protocol grpc-web or connect")
     if isinstance(address, UnixAddress) and not hasattr(_socket, "AF_UNIX"):
         raise OSError("Python has no Unix sockets on this platform; use host:port")
 

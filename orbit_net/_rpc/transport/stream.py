@@ -62,10 +62,19 @@ class Waiter(Protocol):
         """Notify the waiter. Runs in the connection's reader: it must not block or use the connection."""
 
 
+class StreamOutcome(Protocol):
+    """How a stream of any protocol has ended."""
+
+    headers: HeaderBlock | None
+    trailers: HeaderBlock | None
+    ended: bool
+    failure: Failure | None
+
+
 class StreamWatcher(Protocol):
     """A listener for the outcome of streams, used by load balancing."""
 
-    def released(self, stream: Stream) -> None:
+    def released(self, stream: StreamOutcome) -> None:
         """Handle a released stream, whose ``trailers`` and ``failure`` give the outcome. Must not block."""
 
 
@@ -89,7 +98,7 @@ class StreamMeter(Protocol):
     def on_inflated(self, size: int) -> None:
         """The last consumed message has an uncompressed size of ``size``."""
 
-    def on_released(self, stream: Stream) -> None:
+    def on_released(self, stream: StreamOutcome) -> None:
         """The stream was released."""
 
 

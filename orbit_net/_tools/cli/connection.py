@@ -14,7 +14,7 @@ from grpclib.metadata import Deadline
 
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
-from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig
+from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig, WebProtocol
 from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import split_scheme
@@ -33,6 +33,7 @@ class ConnectionOptions:
     """The command-line options for the connection and its calls."""
 
     plaintext: bool = option(False, "do not use TLS")
+    protocol: str = option("grpc", "grpc, grpc-web or connect (default: grpc)", metavar="NAME")
     unix: bool = option(False, "the target is the path of a Unix socket")
     insecure: bool = option(False, "do not check the server's certificate")
     cacert: Path | None = option(None, "CA certificates to trust, PEM (default: the system's)", metavar="FILE")
@@ -49,6 +50,8 @@ class ConnectionOptions:
     max_msg_sz: int = option(4_194_304, "maximum size of a received message (default: 4 MiB)", metavar="BYTES")
 
     def __post_init__(self) -> None:
+        if self.protocol not in ("grpc", "grpc-web", "connect"):
+            raise CommandError(f"--protocol is {self.protocol!r}; it must be grpc, grpc-web or connect", 2)
         for name in ("connect_timeout", "max_time"):
             seconds = getattr(self, name)
             if seconds is not None and not 0 < seconds < inf:
@@ -97,7 +100,10 @@ def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channe
         max_header_list=_MAX_HEADER_LIST,
         authority=options.authority,
     )
-    return Channel(target, settings=settings, tls=_credentials(target, options), **more)
+    protocol: Any = options.protocol
+    if protocol != "grpc":  # server reflection is bidirectional
+        protocol = WebProtocol(protocol, half_duplex=True)
+    return Channel(target, protocol=protocol, settings=settings, tls=_credentials(target, options), **more)
 
 
 async def connect(channel: Channel, *, status: int = 1) -> None:

@@ -22,6 +22,7 @@ _VALUES: Final[dict[Any, dict[str, Any]]] = {
     int: {"type": int},
     float: {"type": float},
     float | None: {"type": float},
+    str: {},
     str | None: {},
     Path | None: {"type": Path},
     list[str] | None: {"action": "append"},

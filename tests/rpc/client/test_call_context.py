@@ -145,10 +145,10 @@ def test_channel_caches_request_headers_by_path_and_compression():
     methods = table(ChannelSettings(compression="gzip"))
     found = methods.find(PATH)
     assert found.compression == "gzip"
-    assert methods.find(PATH) is methods.find_encoded(PATH, "gzip") is methods.known[PATH] is found
-    plain = methods.find_encoded(PATH, "identity")
+    assert methods.find(PATH) is methods.find(PATH, "gzip") is methods.known[PATH] is found
+    plain = methods.find(PATH, "identity")
     assert plain.compression is None
-    assert methods.find_encoded(PATH, "identity") is plain is not found
+    assert methods.find(PATH, "identity") is plain is not found
     assert not [name for name, _ in plain.template.fields if name == b"grpc-encoding"]
     assert (b"grpc-encoding", b"gzip") in found.template.fields
     assert re.search(r"shop.* 2 methods", repr(methods))

@@ -7,7 +7,7 @@ from google.protobuf import any_pb2, api_pb2, empty_pb2, field_mask_pb2, json_fo
 from google.protobuf.descriptor_pb2 import FileOptions
 from grpclib.const import Cardinality, Handler
 
-from orbit_net._rpc.server.web.json_codec import JsonCodec, has_json
+from orbit_net._rpc.codec.json_codec import WebJsonCodec, has_json
 from orbit_net.codec import Codec
 from orbit_net.compiler import load_protos
 from orbit_net.details import ErrorInfo
@@ -71,7 +71,7 @@ async def test_protobuf_py_messages_work_in_calls_json_and_any(any_class):
         def __mapping__(self):
             return {"/a.B/C": Handler(echo, Cardinality.UNARY_UNARY, DescriptorProto, DescriptorProto)}
 
-    message, codec = DescriptorProto(name="a"), JsonCodec(100)
+    message, codec = DescriptorProto(name="a"), WebJsonCodec(100)
     async with (
         ChannelFor([Echo()]) as channel,
         channel.request("/a.B/C", Cardinality.UNARY_UNARY, DescriptorProto, DescriptorProto) as call,

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.dialer import Connectors, Route
     from orbit_net._rpc.client.load import LoadReport
     from orbit_net._rpc.client.settings import ChannelSettings
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.stream import StreamOutcome
 
 
 class Backend:
@@ -145,7 +145,7 @@ class Backend:
         # Sticky failure: otherwise a channel whose servers are all down would look CONNECTING, and calls would wait.
         return Connectivity.TRANSIENT_FAILURE if self.failing else state
 
-    def released(self, stream: Stream) -> None:
+    def released(self, stream: StreamOutcome) -> None:
         """Count a finished call's result, and read the load report in its trailers."""
         trailers = stream.trailers
         if self.record is not None:

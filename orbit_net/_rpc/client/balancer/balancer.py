@@ -43,11 +43,10 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.resolver.resolution import Resolution, ResolvedEndpoint, Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.stream import ClientConnection, TransportStream
     from orbit_net._rpc.client.subchannel import Subchannel
     from orbit_net._rpc.client.transport import ClientTransport, PendingCall
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.connection import Connection
-    from orbit_net._rpc.transport.stream import Stream
     from orbit_net.errors import OrbitError
 
 
@@ -148,11 +147,11 @@ class QueuedCall:
         self._queues = queues
 
     @property
-    def tried(self) -> Sequence[Connection]:
+    def tried(self) -> Sequence[ClientConnection]:
         """The connections that the call should avoid."""
         return self.call.tried
 
-    def begin(self, connection: Connection) -> Stream | None:
+    def begin(self, connection: ClientConnection) -> TransportStream | None:
         """Start the call on ``connection``."""
         return self._queues.begun(self, connection)
 
@@ -194,7 +193,7 @@ class StreamQueues:
         self._by_call[call] = queued
         subchannel.submit(queued)
 
-    def begun(self, queued: QueuedCall, connection: Connection) -> Stream | None:
+    def begun(self, queued: QueuedCall, connection: ClientConnection) -> TransportStream | None:
         """Start a queued call, for which a stream is now free."""
         call = queued.call
         del self._by_call[call]

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import platform
+from copy import copy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+
+from grpclib.const import Cardinality
 
 from orbit_net import __version__
 from orbit_net._base.public import set_module
@@ -14,6 +17,8 @@ from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accept_header
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:
+    from collections.abc import Hashable
+
     from orbit_net._rpc.client.config.method_config import MethodConfig
     from orbit_net._rpc.client.config.retry_policy import HedgingPolicy, RetryPolicy
     from orbit_net._rpc.client.settings import ChannelSettings
@@ -91,39 +96,45 @@ class MethodTable:
         self, config: ServiceConfig, settings: ChannelSettings, *, scheme: bytes, authority: bytes, content_type: bytes
     ) -> None:
         self.config = config
-        self.known: dict[str | tuple[str, str | None], Method] = {}
+        self.known: dict[Hashable, Method] = {}
         self._settings = settings
         self._scheme = scheme
         self.authority = authority
         self._content_type = content_type
         self._user_agent = (settings.user_agent or USER_AGENT).encode()
 
-    def find(self, path: str) -> Method:
-        """Return the method at ``path``. Raises :class:`LocalProtocolError` for an invalid path."""
-        return self.known.get(path) or self._make(path, path, self._settings.compression)
+    def find(
+        self, path: str, compression: str | None = None, cardinality: Cardinality = Cardinality.UNARY_STREAM
+    ) -> Method:
+        """Return the method at ``path``. A request ``compression`` overrides the channel's; "identity" means none.
 
-    def find_encoded(self, path: str, compression: str) -> Method:
-        """Return the method at ``path`` with a specific request compression; "identity" means none.
-
-        Raises :class:`LocalProtocolError` for an unknown encoding.
+        Raises :class:`LocalProtocolError` for an invalid path or an unknown encoding.
         """
-        encoding = None if compression == IDENTITY else compression
-        if encoding == self._settings.compression:
-            return self.find(path)
+        encoding = (
+            self._settings.compression if compression is None else None if compression == IDENTITY else compression
+        )
         if encoding is not None and encoding not in ENCODINGS:
             known = ", ".join(map(repr, (*ENCODINGS, IDENTITY)))
             raise LocalProtocolError(f"the compression {compression!r} is not known; use one of {known}")
-        key = (path, encoding)
-        return self.known.get(key) or self._make(key, path, encoding)
+        key = self._key(path, encoding, cardinality)
+        return self.known.get(key) or self._make(key, path, encoding, cardinality)
 
-    def _make(self, key: str | tuple[str, str | None], path: str, compression: str | None) -> Method:
+    def _key(self, path: str, compression: str | None, cardinality: Cardinality) -> Hashable:
+        return path if compression == self._settings.compression else (path, compression)
+
+    def _make(self, key: Hashable, path: str, compression: str | None, cardinality: Cardinality) -> Method:
         rooted = path.startswith("/") or (isinstance(path, RawPath) and path != "")
         if not (rooted and path.isascii() and path.isprintable() and " " not in path):
             raise LocalProtocolError(f"the method {path!r} is not of the form /package.Service/Method")
         # Only generated paths, as in a proxy, reach the limit. Frequently used entries are soon rebuilt.
         if len(self.known) >= _MAX_METHODS:
             self.known.clear()
-        template = HeaderTemplate(
+        template = self._template(path, compression, cardinality)
+        method = self.known[key] = configured(path, template, self.config.method(path), self._settings, compression)
+        return method
+
+    def _template(self, path: str, compression: str | None, cardinality: Cardinality) -> HeaderTemplate:
+        return HeaderTemplate(
             [
                 # Pseudo-headers first (RFC 9113 §8.3). "te: trailers" detects proxies that would drop the trailers
                 # (PROTOCOL-HTTP2).
@@ -138,8 +149,6 @@ class MethodTable:
                 (b"user-agent", self._user_agent),
             ]
         )
-        method = self.known[key] = configured(path, template, self.config.method(path), self._settings, compression)
-        return method
 
     def configure(self, config: ServiceConfig) -> None:
         """Apply a new service config. Existing calls keep the old one."""
@@ -148,13 +157,9 @@ class MethodTable:
 
     def bare(self, content_type: bytes) -> MethodTable:
         """Return an empty table for the same channel, with another content type and no service config."""
-        return MethodTable(
-            ServiceConfig(),
-            self._settings,
-            scheme=self._scheme,
-            authority=self.authority,
-            content_type=content_type,
-        )
+        table = copy(self)
+        table.config, table.known, table._content_type = ServiceConfig(), {}, content_type  # noqa: SLF001 - same class
+        return table
 
     def __repr__(self) -> str:
         return f"<MethodTable of {self.authority.decode()!r}, {len(self.known)} methods>"

@@ -12,7 +12,7 @@ from orbit_net._base.sliding_window import SlidingWindow
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.stream import StreamOutcome
 
 
 class ByteCount:
@@ -34,7 +34,7 @@ class ByteCount:
     def on_inflated(self, size: int) -> None:
         """Do nothing: only compressed sizes are counted."""
 
-    def on_released(self, stream: Stream) -> None:
+    def on_released(self, stream: StreamOutcome) -> None:
         """Do nothing: the call reports its own end."""
 
 

@@ -18,7 +18,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._rpc.client.retry.call_stream import AttemptStream
+    from orbit_net._rpc.client.stream import AttemptStream
     from orbit_net._rpc.transport.stream import Failure
     from orbit_net._rpc.transport.timers import Timer, Timers
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy, RetryThrottling
     from orbit_net._rpc.client.config.service_config import ServiceConfig
     from orbit_net._rpc.client.settings import RetrySettings
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.client.stream import TransportStream
     from orbit_net._rpc.transport.timers import Timer, Timers
     from orbit_net.status import Status
 
@@ -157,7 +157,7 @@ class ReplayBuffer:
             self._size = 0
             self._messages = []
 
-    def send_again(self, stream: Stream) -> None:
+    def send_again(self, stream: TransportStream) -> None:
         """Replay the request on a new stream."""
         messages = self._messages
         # No backpressure is needed: the budget bounds what is queued here.

@@ -30,12 +30,10 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.config.retry_policy import HedgingPolicy
     from orbit_net._rpc.client.lifecycle import Call
     from orbit_net._rpc.client.retry.budget import ChannelRetries, Throttle
-    from orbit_net._rpc.client.retry.call_stream import AttemptStream
+    from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
     from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.connection import Connection
-    from orbit_net._rpc.transport.stream import Stream
     from orbit_net._rpc.transport.timers import Timer, Timers
     from orbit_net.errors import OrbitError
 
@@ -70,14 +68,14 @@ class Attempt:
         fields: Sequence[Field],
         hash_key: bytes | None,
         wait_for_ready: bool,
-        tried: Sequence[Connection],
+        tried: Sequence[ClientConnection],
     ) -> None:
         self.number = number
         self.fields = fields
         self.hash_key = hash_key
         self.wait_for_ready = wait_for_ready
         self.tried = tried
-        self.stream: Stream | None = None
+        self.stream: TransportStream | None = None
         self.refusal: Failure | None = None
         self.cause: BaseException | None = None
         self.waiting = False
@@ -85,7 +83,7 @@ class Attempt:
 
     # --- called by the transport and the connection ----------------------------------------------
 
-    def begin(self, connection: Connection) -> Stream | None:
+    def begin(self, connection: ClientConnection) -> TransportStream | None:
         """Send the attempt on ``connection``. Return its stream, or None if that could not be opened."""
         self.waiting = False
         self._owner.begin_attempt(self, connection)
@@ -356,7 +354,7 @@ class HedgedCall:
         self._transparent = RetryState(None, None)
         self._attempts: list[Attempt] = []
         self._last: Attempt | None = None
-        self._tried: list[Connection] = []
+        self._tried: list[ClientConnection] = []
         self._fanout: FanoutStream | None = None
         self._wakeup: Timer | None = None
         self._delayed = False
@@ -424,7 +422,7 @@ class HedgedCall:
         attempt.waiting = True
         self._transport.submit(attempt)
 
-    def begin_attempt(self, attempt: Attempt, connection: Connection) -> None:
+    def begin_attempt(self, attempt: Attempt, connection: ClientConnection) -> None:
         """Open the attempt's stream on ``connection``, and replay the request on it."""
         call = self._call
         try:
@@ -553,7 +551,7 @@ class HedgedCall:
         self._after(pushback)
         return True
 
-    def _retries_transparently(self, stream: Stream) -> bool:
+    def _retries_transparently(self, stream: TransportStream) -> bool:
         """Return whether an attempt that never reached the server application is sent again."""
         failure = stream.failure
         if failure is None or not failure.unprocessed or self._retries.closed:
@@ -572,7 +570,7 @@ class HedgedCall:
         """Whether the call is committed, so that its messages cannot be replayed."""
         return self._call.replay.committed
 
-    def running(self) -> list[Stream]:
+    def running(self) -> list[TransportStream]:
         """Return the streams that accept messages."""
         return [attempt.stream for attempt in self._attempts if attempt.stream is not None and attempt.healthy]
 

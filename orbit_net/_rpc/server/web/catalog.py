@@ -6,9 +6,9 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.descriptor import MethodOptions
+from orbit_net._rpc.codec.json_codec import dump_json, has_json
 from orbit_net._rpc.server.descriptors import described_files
 from orbit_net._rpc.server.web.bindings import bindings_of
-from orbit_net._rpc.server.web.json_codec import dump_json, has_json
 from orbit_net._rpc.server.web.schema import ApiSchema, Method
 from orbit_net._rpc.server.web.settings import is_closed
 from orbit_net.errors import DecodeError

@@ -11,6 +11,7 @@ from urllib.parse import parse_qsl
 from grpclib.const import Cardinality
 
 from orbit_net._rpc.codec.codec import default_codec
+from orbit_net._rpc.codec.json_codec import WebJsonCodec, dump_json, has_json
 from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY
 from orbit_net._rpc.http2.metadata import check_binary
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
@@ -22,7 +23,6 @@ from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, ne
 from orbit_net._rpc.server.web.exchange import Request
 from orbit_net._rpc.server.web.http2 import Http2Exchange
 from orbit_net._rpc.server.web.http_body import HttpBodyCodec, is_download, is_upload
-from orbit_net._rpc.server.web.json_codec import JsonCodec, dump_json, has_json
 from orbit_net._rpc.server.web.plain import ConnectUnary, Download, EventStream, JsonArray, Uncompressed
 from orbit_net._rpc.server.web.protocols import (
     Connect,
@@ -123,10 +123,10 @@ class Dispatcher:
         self._cors = Cors(settings)
         own: str = getattr(context.codec, "__content_subtype__", "proto")
         codecs = {own.lower(): context.codec}
-        self.json: JsonCodec | None = None
+        self.json: WebJsonCodec | None = None
         if own == "proto":
             elements = getattr(context.codec, "max_elements", None)
-            self.json = codecs["json"] = JsonCodec(
+            self.json = codecs["json"] = WebJsonCodec(
                 elements or default_codec(self._limits.receive_limit).max_elements,
                 defaults=settings.json_defaults,
                 proto_names=settings.json_proto_names,

@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.codec.json_codec import WebJsonCodec
 from orbit_net._rpc.codec.pool import SPECIAL, find_type
 from orbit_net._rpc.http2.metadata import encode_binary
-from orbit_net._rpc.server.web.json_codec import JsonCodec
 from orbit_net.errors import CodecError
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ def read_details(data: bytes, site: Site) -> list[Detail]:
         return []
     classes = [cls for each in site.handlers.values() for cls in (each.request_type, each.reply_type)]
     pools = list(dict.fromkeys(getattr(cls, "__proto_pool__", None) for cls in (*classes, Status)))
-    writer = JsonCodec(0, defaults=site.settings.json_defaults, proto_names=site.settings.json_proto_names)
+    writer = WebJsonCodec(0, defaults=site.settings.json_defaults, proto_names=site.settings.json_proto_names)
     return [Detail(each.type_url, each.value, _readable(each, pools, writer)) for each in details]
 
 
@@ -63,7 +63,7 @@ def retry_after(details: list[Detail]) -> int:
     return max(0, math.ceil(float(delays[0].removesuffix("s")))) if delays else 0
 
 
-def _readable(packed: Any, pools: list[Any], writer: JsonCodec) -> Any:
+def _readable(packed: Any, pools: list[Any], writer: WebJsonCodec) -> Any:
     for pool in pools:
         with suppress(CodecError):
             cls = find_type(type(packed), packed.type_url, pool)

@@ -25,10 +25,11 @@ from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.http2.connection_age import ConnectionAge
 from orbit_net._rpc.server.web.dispatcher import HttpError
-from orbit_net._rpc.server.web.exchange import HIGH_WATER, BufferedExchange, Request, is_host
+from orbit_net._rpc.server.web.exchange import BufferedExchange, Request, is_host
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
+from orbit_net._rpc.web_format import HIGH_WATER
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.fields import fields_of, is_compilable
+from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.server.web.cookies import escape
-from orbit_net._rpc.server.web.json_codec import dump_json
 from orbit_net.errors import EncodeError, MessageTypeError
 
 if TYPE_CHECKING:

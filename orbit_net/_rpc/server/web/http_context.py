@@ -10,7 +10,8 @@ from urllib.parse import quote
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.metadata import TRANSPORT_KEYS
 from orbit_net._rpc.server.web.cookies import escape, parse_cookies
-from orbit_net._rpc.server.web.exchange import NOT_METADATA, request_of, scheme_of
+from orbit_net._rpc.server.web.exchange import request_of, scheme_of
+from orbit_net._rpc.web_format import NOT_METADATA
 from orbit_net.errors import LocalProtocolError, MetadataError
 
 if TYPE_CHECKING:

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Final
 import anyio
 from h2.errors import ErrorCodes
 
+from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.http2.compression import ENCODINGS
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.server.response import OK_TRAILERS
 from orbit_net._rpc.server.web.error_details import retry_after
-from orbit_net._rpc.server.web.exchange import HIGH_WATER, Exchange, Request, metadata_fields
-from orbit_net._rpc.server.web.json_codec import dump_json
-from orbit_net._rpc.server.web.protocols import HTTP_STATUS, Connect, connect_error, google_error, trailing_metadata
+from orbit_net._rpc.server.web.protocols import HTTP_STATUS, Connect, connect_error, google_error
 from orbit_net._rpc.server.web.responses import head_template, respond, start
 from orbit_net._rpc.transport.stream import Failure
+from orbit_net._rpc.web_format import HIGH_WATER, metadata_fields, trailing_metadata
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.server.web.exchange import Exchange, Request
 
 _OK: Final = Status.OK
 _ZERO_WEIGHT: Final = re.compile(r"\s*q=0(?:\.0*)?")

@@ -14,15 +14,22 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 import anyio.lowlevel
 
+from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.http2.compression import accept_header, accepted_by
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, decode_message
 from orbit_net._rpc.server.web.error_details import Detail, read_details
-from orbit_net._rpc.server.web.exchange import Request, metadata_fields
-from orbit_net._rpc.server.web.json_codec import dump_json
 from orbit_net._rpc.server.web.responses import head_template, respond, start
 from orbit_net._rpc.transport.stream import Failure
+from orbit_net._rpc.web_format import (
+    CONNECT_CODES,
+    END_OF_STREAM,
+    TRAILERS,
+    field_lines,
+    metadata_fields,
+    trailing_metadata,
+)
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
@@ -33,15 +40,12 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.server.web.exchange import Exchange
+    from orbit_net._rpc.server.web.exchange import Exchange, Request
     from orbit_net._rpc.transport.stream import StreamMeter
 
 _BURST: Final = 64
 """Buffered messages that a handler may consume before it yields to the event loop."""
-_END_OF_STREAM: Final = 0x02
-_TRAILERS: Final = 0x80
 _AFTER_PADDING: Final = re.compile(rb"(?<==)(?=[^=])")
-_STATUS_FIELDS: Final = (b"grpc-status", b"grpc-message", b"grpc-status-details-bin")
 
 HTTP_STATUS: Final = {
     Status.CANCELLED: 499,
@@ -65,7 +69,7 @@ HTTP_STATUS: Final = {
 
 def connect_error(status: Status, message: str | None, details: Sequence[Detail] = ()) -> dict[str, Any]:
     """Return Connect's JSON form of an error."""
-    error: dict[str, Any] = {"code": "canceled" if status is Status.CANCELLED else status.name.lower()}
+    error: dict[str, Any] = {"code": CONNECT_CODES[status]}
     if message:
         error["message"] = message
     if details:
@@ -318,7 +322,7 @@ class GrpcWeb(WebStream):
     """gRPC-Web. The status is always in the last envelope, where scripts can read it without any CORS header."""
 
     def _conclude(self, trailers: list[Field]) -> None:
-        self._end_with(_TRAILERS, b"".join([b"%s: %s\r\n" % field for field in trailers]))
+        self._end_with(TRAILERS, field_lines(trailers))
 
 
 class GrpcWebText(GrpcWeb):
@@ -365,7 +369,7 @@ class Connect(WebStream):
         return int(value) / 1_000
 
     def _conclude(self, trailers: list[Field]) -> None:
-        self._end_with(_END_OF_STREAM, self._end_of_stream(trailers))
+        self._end_with(END_OF_STREAM, self._end_of_stream(trailers))
 
     def _end_of_stream(self, trailers: Sequence[Field]) -> bytes:
         """Return the JSON that ends a stream: the error, if any, and the trailing metadata."""
@@ -380,8 +384,3 @@ class Connect(WebStream):
         details = decode_binary(found.get(b"grpc-status-details-bin", b""))
         message = decode_message(found.get(b"grpc-message", b""))
         return message, read_details(details, self.exchange.site) if details else []
-
-
-def trailing_metadata(trailers: Sequence[Field]) -> list[Field]:
-    """Return gRPC's ``trailers`` without the status."""
-    return [field for field in trailers if field[0] not in _STATUS_FIELDS]

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.codec.json_values import Invalid, write_field_mask
-from orbit_net._rpc.server.web.json_codec import dump_json
 from orbit_net._rpc.server.web.masks import implied_paths, masks_in, read_paths, serialized
 from orbit_net._rpc.server.web.parameters import assign, lookup, merge, read_query, read_value, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from orbit_net._rpc.codec.json_codec import WebJsonCodec
     from orbit_net._rpc.server.web.bindings import Binding
-    from orbit_net._rpc.server.web.json_codec import JsonCodec
     from orbit_net._rpc.server.web.schema import ApiSchema, Field
 
 _ESCAPED_SLASH: Final = re.compile(r"%(?=2[Ff])")
@@ -37,7 +37,7 @@ class RestCodec:
     __content_subtype__ = "json"
 
     def __init__(
-        self, json: JsonCodec, schema: ApiSchema, binding: Binding, captured: Sequence[str], query: bytes
+        self, json: WebJsonCodec, schema: ApiSchema, binding: Binding, captured: Sequence[str], query: bytes
     ) -> None:
         self._json = json
         self._schema = schema
@@ -65,7 +65,7 @@ class RestCodec:
         return {"string": "", "bytes": "", "bool": False}.get(field.type, "0" if field.type.endswith("64") else 0)
 
     def decode(self, data: bytes, message_type: Any) -> Any:
-        """Return the request message with the body ``data``. Raises as :meth:`JsonCodec.decode` does."""
+        """Return the request message with the body ``data``. Raises as :meth:`WebJsonCodec.decode` does."""
         body = self._binding.body
         message = self._json.decode(data or (b"{}" if body is None else b"null"), message_type, self._complete)
         masks, self._masks = self._masks, b""

@@ -12,6 +12,7 @@ from anyio.streams.tls import TLSAttribute
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.http2 import Counters
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress, parse_address
+from orbit_net._rpc.transport.connection import Connection
 from orbit_net.errors import ConfigurationError
 from orbit_net.proto.grpc.channelz import v1
 
@@ -19,11 +20,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from orbit_net._rpc.client.channel import Channel
+    from orbit_net._rpc.client.stream import ClientConnection
     from orbit_net._rpc.client.subchannel import Subchannel
     from orbit_net._rpc.server.server import Server
     from orbit_net._rpc.services.channelz.entries import ChannelEntry, ServerEntry, SubchannelEntry
     from orbit_net._rpc.services.channelz.trace import Trace
-    from orbit_net._rpc.transport.connection import Connection
 
 
 _STATES: Final[Mapping[Connectivity, v1.ChannelConnectivityStateState]] = {
@@ -86,7 +87,7 @@ def server_message(entry: ServerEntry, server: Server) -> v1.Server:
     )
 
 
-def socket_message(id_: int, connection: Connection) -> v1.Socket:
+def socket_message(id_: int, connection: ClientConnection) -> v1.Socket:
     """Return the channelz message of a connection."""
     attributes = connection.attributes
     return v1.Socket(
@@ -112,7 +113,7 @@ def listening_message(id_: int, target: str) -> v1.Socket:
     return v1.Socket(ref=v1.SocketRef(socket_id=id_, name=target), local=_address(local))
 
 
-def socket_ref(id_: int, connection: Connection) -> v1.SocketRef:
+def socket_ref(id_: int, connection: ClientConnection) -> v1.SocketRef:
     """Return the id and the name of a connection: the address of the other end."""
     return v1.SocketRef(socket_id=id_, name=str(connection.peer))
 
@@ -121,36 +122,40 @@ def _subchannel_ref(entry: SubchannelEntry) -> v1.SubchannelRef:
     return v1.SubchannelRef(subchannel_id=entry.id, name=entry.name)
 
 
-def _socket_data(connection: Connection) -> v1.SocketData:
+def _socket_data(connection: ClientConnection) -> v1.SocketData:
     counters, opened_at = connection.counters, _time(connection.counters.opened_at)
-    wire = connection.wire
-    send_window, receive_window = wire.outbox.window, wire.window.available
+    wire = connection.wire if isinstance(connection, Connection) else None
+    is_client = wire is None or wire.client
     return v1.SocketData(
         streams_started=counters.opened,
-        streams_succeeded=counters.opened - counters.failed - connection.wire.open_streams,
+        streams_succeeded=counters.opened - counters.failed - _active(connection),
         streams_failed=counters.failed,
         messages_sent=counters.messages_sent,
         messages_received=counters.messages_received,
         keep_alives_sent=counters.keepalives,
-        last_local_stream_created_timestamp=opened_at if connection.client else None,
-        last_remote_stream_created_timestamp=None if connection.client else opened_at,
+        last_local_stream_created_timestamp=opened_at if is_client else None,
+        last_remote_stream_created_timestamp=None if is_client else opened_at,
         last_message_sent_timestamp=_time(counters.sent_at),
         last_message_received_timestamp=_time(counters.received_at),
-        local_flow_control_window=send_window,
-        remote_flow_control_window=receive_window,
+        local_flow_control_window=None if wire is None else wire.outbox.window,
+        remote_flow_control_window=None if wire is None else wire.window.available,
         received_goaway_error=counters.goaway,
-        peer_max_concurrent_streams=min(wire.peer.max_concurrent_streams, _MOST),
+        peer_max_concurrent_streams=min(connection.capacity, _MOST),
     )
 
 
-def _sum(ended: Counters | None, connections: Iterable[Connection]) -> tuple[Counters, int]:
+def _active(connection: ClientConnection) -> int:
+    return connection.wire.open_streams if isinstance(connection, Connection) else connection.open_streams
+
+
+def _sum(ended: Counters | None, connections: Iterable[ClientConnection]) -> tuple[Counters, int]:
     """Return the summed counters of closed and open connections, and the number of open calls."""
     counters, active = Counters(), 0
     if ended is not None:
         counters.add(ended)
     for connection in connections:
         counters.add(connection.counters)
-        active += connection.wire.open_streams
+        active += _active(connection)
     return counters, active
 
 

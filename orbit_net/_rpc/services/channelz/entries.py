@@ -13,9 +13,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from orbit_net._rpc.client.channel import Channel
+    from orbit_net._rpc.client.stream import ClientConnection
     from orbit_net._rpc.client.subchannel import Subchannel
     from orbit_net._rpc.server.server import Server
-    from orbit_net._rpc.transport.connection import Connection
 
 
 class Sockets:
@@ -23,9 +23,9 @@ class Sockets:
 
     def __init__(self, ids: Iterator[int]) -> None:
         self._ids = ids
-        self._known: WeakKeyDictionary[Connection, int] = WeakKeyDictionary()
+        self._known: WeakKeyDictionary[ClientConnection, int] = WeakKeyDictionary()
 
-    def of(self, connections: Iterable[Connection]) -> list[tuple[int, Connection]]:
+    def of(self, connections: Iterable[ClientConnection]) -> list[tuple[int, ClientConnection]]:
         """Return connections with their ids, ascending."""
         for connection in connections:
             if connection not in self._known:
@@ -49,7 +49,7 @@ class ServerEntry:
         self._listening: dict[str, int] = {}
 
     @property
-    def sockets(self) -> list[tuple[int, Connection]]:
+    def sockets(self) -> list[tuple[int, ClientConnection]]:
         """Its connections by their ids, ascending."""
         server = self.server()
         return [] if server is None else self._sockets.of(server.connections)

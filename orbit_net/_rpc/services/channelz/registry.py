@@ -21,8 +21,8 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from orbit_net._rpc.client.stream import ClientConnection
     from orbit_net._rpc.client.subchannel import Subchannel
-    from orbit_net._rpc.transport.connection import Connection
 
 
 Owner = TypeVar("Owner", Channel, ConnectionPool, Server)
@@ -106,7 +106,7 @@ class ChannelzRegistry:
         return list({pair[0].id: pair for channel in self.channels for pair in channel.subchannels}.values())
 
     @property
-    def sockets(self) -> Iterator[tuple[int, Connection | str]]:
+    def sockets(self) -> Iterator[tuple[int, ClientConnection | str]]:
         """Return the connections of all subchannels and servers by ID, and the addresses that the servers listen on."""
         for entry, subchannel in self.subchannels:
             yield from entry.sockets.of(subchannel.connections)

@@ -7,7 +7,7 @@ from google.protobuf import field_mask_pb2, json_format
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.codec.failures import ElementLimitError
-from orbit_net._rpc.server.web.json_codec import JsonCodec
+from orbit_net._rpc.codec.json_codec import WebJsonCodec
 from support.everything.everything.v1 import Everything
 from support.everything_google import google
 
@@ -19,7 +19,7 @@ def test_valid_json_with_a_bom_is_read_as_google_reads_it(cls):
     known["any"] = {"@type": "type.googleapis.com/google.protobuf.Duration", "value": "1s"}
     maps = {"k": {"true": "a"}, "n": {"a": {}}}
     value = {"known": known, "maps": maps, "many": [{"number": 0}], "lists": {"colour": [1]}, "text": None, "self": {}}
-    message = JsonCodec(999).decode(json.dumps({**value, "new": 1}).encode("utf-8-sig"), cls)
+    message = WebJsonCodec(999).decode(json.dumps({**value, "new": 1}).encode("utf-8-sig"), cls)
     assert google.Everything.FromString(message.SerializeToString()) == json_format.ParseDict(
         value, google.Everything()
     )
@@ -37,13 +37,13 @@ def test_invalid_json_is_rejected_with_its_cause(cls):
         "9" * 5_000: "too many digits",
     }.items():
         with pytest.raises(GRPCError, match=cause):
-            JsonCodec(999).decode(text.encode(), cls)
+            WebJsonCodec(999).decode(text.encode(), cls)
 
 
 @pytest.mark.parametrize("comma", [",", "\\u002c"])
 def test_the_masks_of_a_message_share_its_element_limit_also_in_any(cls, comma):
     packed = {"@type": f"a/{field_mask_pb2.FieldMask.DESCRIPTOR.full_name}", "value": "a|" * 600}
     one = json.dumps({"known": {"any": packed}}).replace("|", comma)
-    assert JsonCodec(999).decode(one.encode(), cls).known.any.value
+    assert WebJsonCodec(999).decode(one.encode(), cls).known.any.value
     with pytest.raises(ElementLimitError):
-        JsonCodec(999).decode(f'{{"many": [{one}, {one}]}}'.encode(), cls)
+        WebJsonCodec(999).decode(f'{{"many": [{one}, {one}]}}'.encode(), cls)

@@ -6,7 +6,7 @@ import json
 import anyio
 import pytest
 
-from orbit_net._rpc.server.web.json_codec import JsonCodec
+from orbit_net._rpc.codec.json_codec import WebJsonCodec
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError, MetadataError
@@ -185,7 +185,7 @@ async def test_json_is_bounded_in_depth_and_in_elements():
 
 @pytest.mark.parametrize("text", [",[{" * 50, '\\",' * 50, '",' * 50, "\\"])
 def test_punctuation_in_strings_is_not_counted_as_elements(text):
-    codec = JsonCodec(max_elements=10)
+    codec = WebJsonCodec(max_elements=10)
     assert codec.decode(json.dumps([text] * 10).encode(), Value).to_dict() == [text] * 10
     with pytest.raises(DecodeError, match="more than 10 elements"):
         codec.decode(json.dumps([text] * 11).encode(), Value)

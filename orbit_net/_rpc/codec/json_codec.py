@@ -1,4 +1,4 @@
-"""The ProtoJSON codec of web calls."""
+"""The ProtoJSON codecs: that of the server's web calls, and the public one."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import whole
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
@@ -35,7 +37,7 @@ def has_json(message_type: Any) -> bool:
     return _is_compilable(message_type) or foreign_name(message_type) is not None
 
 
-class JsonCodec:
+class WebJsonCodec:
     """Reads and writes ProtoJSON. Unknown fields are ignored, as in the binary format, so that schemas can evolve.
 
     ``max_elements`` bounds the values of one message, and with that the CPU time of decoding it.
@@ -84,18 +86,48 @@ class JsonCodec:
         except ElementLimitError:
             raise
         except UnicodeDecodeError as error:
-            raise _invalid(f"the JSON is not UTF-8 at byte {error.start}") from error
+            raise self._invalid(f"the JSON is not UTF-8 at byte {error.start}") from error
         except DecodeError as error:
-            raise _invalid(str(error) if data else "it is empty; the JSON of an empty message is {}") from error
+            raise self._invalid(str(error) if data else "it is empty; the JSON of an empty message is {}") from error
         finally:
             if token is not None:
                 elements_left.reset(token)
 
+    def _invalid(self, text: str) -> Exception:
+        return GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {_shortened(text)}")
 
-def _invalid(text: str) -> GRPCError:
-    if len(text) > _SHOWN:  # the cause follows the path of the field
-        text = f"{text[: _SHOWN // 4]} ... {text[-_SHOWN // 2 :]}"
-    return GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {text}")
+
+class _ReplyJsonCodec(WebJsonCodec):
+    def _invalid(self, text: str) -> Exception:
+        return DecodeError(_shortened(text))
+
+
+@set_module("orbit_net.codec")
+class JsonCodec:
+    """A codec that sends messages as ProtoJSON, for a channel of any protocol. Unknown fields are ignored.
+
+    It works with the classes of betterproto2, google.protobuf and protobuf-py. A message with more than
+    ``max_elements`` values fails its call with RESOURCE_EXHAUSTED, which bounds the CPU time of decoding.
+    """
+
+    __content_subtype__ = "json"
+
+    def __init__(self, *, max_elements: int = 100_000) -> None:
+        whole("max_elements", max_elements, 1)
+        self._codec = _ReplyJsonCodec(max_elements)
+
+    def encode(self, message: Any, message_type: Any) -> bytes:
+        """Return the JSON of ``message``. Raises :class:`~orbit_net.errors.EncodeError`."""
+        return self._codec.encode(message, message_type)
+
+    def decode(self, data: bytes, message_type: Any) -> Any:
+        """Return a new ``message_type`` read from ``data``. Raises :class:`~orbit_net.errors.DecodeError`."""
+        return self._codec.decode(data, message_type)
+
+
+def _shortened(text: str) -> str:
+    # The cause follows the path of the field.
+    return text if len(text) <= _SHOWN else f"{text[: _SHOWN // 4]} ... {text[-_SHOWN // 2 :]}"
 
 
 def _values(data: bytes, limit: int) -> int:

@@ -1,4 +1,4 @@
-# The features of the server: every protocol and codec, over HTTP/1.1 and HTTP/2.
+# The features of the server and of the client: every protocol and codec, over HTTP/1.1 and HTTP/2.
 features:
   versions: [HTTP_VERSION_1, HTTP_VERSION_2]
   protocols: [PROTOCOL_CONNECT, PROTOCOL_GRPC, PROTOCOL_GRPC_WEB]

@@ -1,0 +1,133 @@
+"""How a web channel reaches its server: the URL's prefix, the proxy, and the choice of HTTP/1.1, HTTP/2 or fetch."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote
+
+import anyio
+from anyio.streams.tls import TLSAttribute
+
+from orbit_net._base.validation import invalid_argument
+from orbit_net._rpc.client.web.fetch import FetchClient
+from orbit_net._rpc.client.web.http2 import Http2Client
+from orbit_net._rpc.client.web.methods import WebMethodTable
+from orbit_net._rpc.client.web.settings import WebProtocol
+from orbit_net._rpc.transport.address import TcpAddress, parse_target, refuse_user, split_scheme
+from orbit_net._rpc.transport.connector import connect
+from orbit_net._rpc.transport.proxy import ENVIRONMENT, PLAINTEXT_PROXIES, choose_proxy
+from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.socket import Peer
+from orbit_net._rpc.transport.tls import TlsConfig, tls_for
+from orbit_net.errors import ConfigurationError, ConnectError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._rpc.client.dialer import Connector
+    from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.web.connection import WebConnection
+    from orbit_net._rpc.transport.connection import Connection
+    from orbit_net._rpc.transport.credentials import Credentials
+    from orbit_net._rpc.transport.proxy import Proxy
+
+_URL: Final = re.compile(r"(?is)(https?://[^/?#]*)([^?#]*)(.*)")
+_ALPN: Final = {None: ("h2", "http/1.1"), "1.1": ("http/1.1",), "2": ("h2",)}
+
+
+class WebEndpoint:
+    """Interprets the arguments of a web channel. ``own_route`` means that it has a connector, a dial or a resolver.
+
+    Attributes:
+        origin: The target without its path.
+        connector: Replaces the channel's if requests go to a forwarding proxy or to fetch.
+        proxy: Replaces the channel's.
+    """
+
+    def __init__(
+        self,
+        protocol: Any,
+        target: str,
+        settings: ChannelSettings,
+        tls: TlsConfig | Credentials | None,
+        proxy: str | None,
+        *,
+        own_route: bool,
+    ) -> None:
+        if not isinstance(protocol, WebProtocol) and protocol not in ("grpc-web", "connect"):
+            raise invalid_argument("protocol", protocol, "'grpc', 'grpc-web', 'connect' or a WebProtocol")
+        self.protocol = protocol if isinstance(protocol, WebProtocol) else WebProtocol(protocol)
+        if settings.authenticate is not None:
+            raise ConfigurationError(f"{self.protocol.name} cannot authenticate connections; use call credentials")
+        self.settings = settings
+        self.origin, self._prefix = _split(target)
+        self.alpn = _ALPN[self.protocol.http_version]
+        self.secure = tls_for(self.origin, tls) is not None
+        self.uses_fetch = not own_route and sys.platform == "emscripten"
+        self.connector: Connector | None = None
+        self.proxy = proxy
+        self._forwarder: Proxy | None = None
+        if self.uses_fetch:
+            if tls not in (None, TlsConfig()) or proxy not in (None, ENVIRONMENT) or settings.authority is not None:
+                raise ConfigurationError("certificates, a proxy and an authority cannot be set for a browser's fetch")
+            if not isinstance(address := parse_target(self.origin), TcpAddress):
+                raise ConfigurationError(f"the target {target!r} is a Unix socket, which fetch cannot reach")
+            self._peer, self.connector = Peer((address.host, address.port)), partial(connect, address)
+        elif not (own_route or self.secure or self.protocol.http_version == "2"):
+            # Proxies often allow CONNECT only to port 443, and expect plaintext requests themselves (RFC 9112 §3.2.2).
+            chosen, self.proxy = choose_proxy(proxy, self.origin, os.environ, PLAINTEXT_PROXIES), None
+            if chosen is not None:
+                self._forwarder, self.connector = chosen[0], partial(_connect_to_proxy, chosen[0], settings)
+
+    def method_table(self, *args: Any, **options: Any) -> WebMethodTable:
+        """Return the channel's method table, for the arguments of a native one."""
+        return WebMethodTable(self.protocol, self._prefix, self._forwarder, *args, **options)
+
+    async def open(self, connector: Connector, http2: Callable[[ByteStream], Connection]) -> WebConnection:
+        """Connect, and return the transport for the HTTP version."""
+        if self.uses_fetch:
+            return FetchClient(self._peer, cookies=self.protocol.cookies)
+        from orbit_net._rpc.client.web.http1 import Http1Pool  # noqa: PLC0415 - a browser does not need h11
+
+        first = await connector()
+        if self.protocol.http_version == "2" or _is_http2(first):
+            return Http2Client(http2(first))
+        return Http1Pool(first, partial(_connect_http1, connector), self.protocol, self.settings)
+
+
+def _split(target: str) -> tuple[str, str]:
+    """Return a target's origin, and its path without a final slash."""
+    split_scheme(target)
+    url = _URL.fullmatch(target)
+    if url is None:
+        return target, ""
+    if url[3]:  # not shown: a query may hold a token
+        shown = without_credentials(target).partition("?")[0].partition("#")[0]
+        raise ConfigurationError(f"the target {shown!r} is followed by a query or a fragment; use metadata instead")
+    refuse_user(target)
+    return url[1], quote(url[2].rstrip("/"), safe="/%:@!$&'()*+,;=")
+
+
+def _is_http2(stream: ByteStream) -> bool:
+    return stream.extra(TLSAttribute.alpn_protocol, None) == "h2"
+
+
+async def _connect_http1(connector: Connector) -> ByteStream:
+    stream = await connector()
+    if _is_http2(stream):
+        await anyio.aclose_forcefully(stream)
+        raise ConnectError("the server has changed from HTTP/1.1 to HTTP/2")
+    return stream
+
+
+async def _connect_to_proxy(proxy: Proxy, settings: ChannelSettings) -> ByteStream:
+    try:
+        return await connect(proxy.address, tcp_keepalive=settings.keepalive.tcp_time)
+    except ConnectError as error:
+        raise ConnectError(f"the proxy {proxy} is unreachable: {error}") from error.__cause__

@@ -1,0 +1,353 @@
+"""The web protocols over a bounded pool of HTTP/1.1 connections (RFC 9112).
+
+h11 parses the responses. As in the server, the other direction bypasses it: the headers are already validated, and
+doing that again would cost more than the rest of the call. A reader and a writer task own each byte stream.
+"""
+
+from __future__ import annotations
+
+import socket
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import anyio
+import anyio.lowlevel
+import h11
+from anyio.abc import SocketAttribute
+
+from orbit_net._base.aio.backend import cancellation_probe, clock
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.validation import shown
+from orbit_net._rpc.client.web.connection import WebConnection, unsent
+from orbit_net._rpc.client.web.stream import headers_too_large
+from orbit_net._rpc.http2 import HeaderBlock
+from orbit_net._rpc.http2.hpack import list_size
+from orbit_net._rpc.http2.preface import is_tls
+from orbit_net._rpc.transport.loss import LOST, describe_loss
+from orbit_net._rpc.transport.socket import close_stream, peer_of
+from orbit_net._rpc.transport.stream import Failure
+from orbit_net._rpc.web_format import HIGH_WATER, field_lines
+from orbit_net.errors import ConnectError, NetworkError
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._rpc.client.dialer import Connector
+    from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.web.settings import WebProtocol
+    from orbit_net._rpc.client.web.stream import WebClientStream, WebTemplate
+    from orbit_net._rpc.http2 import HeaderTemplate
+    from orbit_net._rpc.http2.header_block import Field
+
+_MIN_AGE: Final = 30.0
+"""Seconds after which an empty pool ends, so that the next call resolves the server's name again."""
+_CLOSE_TIMEOUT: Final = 1.0
+_MAX_INTERIM: Final = 100
+"""1xx responses that may precede the final one."""
+_REQUEST: Final = h11.Request(method="GET", target="/", headers=[("host", "")])
+"""Prepares h11 for a response, whose framing is the same for GET and POST."""
+
+
+class Http1Pool(WebConnection):
+    """The connections to one address: ``first``, and more from ``connector`` when all are busy.
+
+    If connecting fails, the pool drains, and the subchannel's backoff and wait-for-ready rules take over.
+    """
+
+    def __init__(
+        self, first: ByteStream, connector: Connector, protocol: WebProtocol, settings: ChannelSettings
+    ) -> None:
+        super().__init__(peer_of(first), protocol.max_connections)
+        self.settings = settings
+        self._first = first
+        self._connector = connector
+        self._half_duplex = protocol.half_duplex
+        self._max_idle = min(protocol.max_idle, settings.idle_timeout or inf)
+        self._now = clock()
+        self._is_cancelled: Callable[[], int] = int
+        self._idle: dict[_Socket, float] = {}
+        """The unused connections and when each expires, the earliest first."""
+
+    def _obstacle(self, template: WebTemplate) -> str | None:
+        if self._half_duplex or not (template.client_streaming and template.server_streaming):
+            return None
+        return (
+            "a bidirectional call needs HTTP/2, and this connection is HTTP/1.1; use WebProtocol with "
+            "http_version='2', or with half_duplex=True if the call sends all its requests first"
+        )
+
+    @property
+    def can_open(self) -> bool:
+        return super().can_open and not self._is_cancelled()
+
+    async def _serve(self) -> None:
+        self._is_cancelled = cancellation_probe()
+        expiry = self._now() + min(_MIN_AGE, self.settings.idle_timeout or inf)
+        try:
+            self.add_idle(_Socket(self, self._first))
+            while self.lives and (self._streams or (self.usable and (self._idle or self._now() < expiry))):
+                # Polled, so that no call has to start a timer.
+                with anyio.CancelScope(deadline=next(iter(self._idle.values()), self._now() + self._max_idle)):
+                    await self._changed.wait()
+                for idle in [idle for idle, due in self._idle.items() if due <= self._now() or not self.usable]:
+                    idle.close()
+        finally:
+            self.close()
+            await close_stream(self._first, _CLOSE_TIMEOUT)  # its task may never have run
+
+    def release(self, stream: WebClientStream) -> None:
+        super().release(stream)
+        if self.error is not None:
+            self._changed.set()
+
+    def request(
+        self, stream: WebClientStream, template: HeaderTemplate, extra: Sequence[Field], body: bytes | None
+    ) -> _Exchange:
+        (_, method), _, (_, target), (_, host), *fields = template.fields
+        if body is None:
+            fields.append((b"transfer-encoding", b"chunked"))
+        elif method != b"GET":
+            fields.append((b"content-length", b"%d" % len(body)))
+        head = b"%s %s HTTP/1.1\r\nhost: %s\r\n%s\r\n" % (method, target, host, field_lines([*fields, *extra]))
+        chosen = self._take_idle() or _Socket(self, None)
+        exchange = chosen.exchange = _Exchange(chosen, stream, is_sent=body is not None, is_safe=method == b"GET")
+        chosen.send(head + body if body else head)
+        return exchange
+
+    def _take_idle(self) -> _Socket | None:
+        while self._idle:
+            idle, due = self._idle.popitem()
+            if self._now() < due and not idle.is_stale():
+                return idle
+            idle.close()
+        return None
+
+    def add_idle(self, idle: _Socket) -> None:
+        """Keep a connection for another request."""
+        self._idle[idle] = self._now() + self._max_idle
+
+    def discard(self, closed: _Socket) -> None:
+        """Stop offering a connection."""
+        self._idle.pop(closed, None)
+
+    async def connect(self) -> ByteStream | None:
+        """Open another connection. On failure set ``error`` and return None."""
+        limit = self.settings.connect_timeout
+        try:
+            with anyio.fail_after(limit):
+                return await self._connector()
+        except NetworkError as error:
+            self.error = error
+        except TimeoutError:
+            self.error = ConnectError(f"no connection to {self.peer} within {limit:g} s")
+        except BaseException as error:  # noqa: BLE001 - a user's connector may raise anything
+            reraise_fatal(error)
+            self.error = ConnectError(f"cannot connect to {self.peer}: {shown(error)}")
+        self._changed.set()
+        self._notify()
+        return None
+
+
+class _Socket:
+    """One connection of a pool, which connects first if it has no ``transport``. Closing it cancels its request."""
+
+    def __init__(self, pool: Http1Pool, transport: ByteStream | None) -> None:
+        self.pool = pool
+        self.exchange: _Exchange | None = None
+        self.changed = Signal()
+        """Wakes the senders and the paused reader."""
+        self.queued = 0
+        self.is_used = False
+        self._transport = transport
+        self._raw: object = None
+        self._send_now: Callable[[Sequence[bytes]], bool] | None = None
+        self._out: list[bytes] = []
+        self._wake_writer = Signal()
+        self._scope = anyio.CancelScope()
+        pool.tasks.begin(self._run)
+
+    def is_stale(self) -> bool:
+        """Return whether the server has closed this idle connection unnoticed, as while the event loop was blocked."""
+        if not (self.is_used and isinstance(self._raw, socket.socket)):  # a new one may have TLS tickets to read
+            return False
+        try:
+            self._raw.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return True
+
+    def close(self, failure: Failure | None = None) -> None:
+        exchange, self.exchange = self.exchange, None
+        self.pool.discard(self)
+        self._scope.cancel()
+        self.changed.set()
+        if exchange is not None and failure is not None:
+            exchange.stream.fail(failure)
+
+    async def _run(self) -> None:
+        transport = self._transport
+        try:
+            with self._scope:
+                transport = transport or await self.pool.connect()
+                if transport is None:
+                    self.close(unsent(str(self.pool.error)))
+                    return
+                self._raw = transport.extra(SocketAttribute.raw_socket, None)
+                self._send_now = getattr(transport, "send_now", None)
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._write, transport)
+                    self.close(await self._read(transport))
+        finally:
+            self.close(Failure(Status.UNAVAILABLE, "the connection was closed"))
+            if transport is not None:
+                await close_stream(transport, _CLOSE_TIMEOUT)
+
+    async def _read(self, transport: ByteStream) -> Failure | None:
+        """Read until the connection is of no more use, and return the failure of its request, if any."""
+        while True:
+            try:
+                data = await transport.receive()
+            except anyio.EndOfStream:
+                data = b""
+            except LOST as error:
+                return None if self.exchange is None else self.exchange.lost(describe_loss(error))
+            if (exchange := self.exchange) is None:
+                return None
+            failure = exchange.feed(data)
+            if failure is not None or not data:
+                return failure
+            while self.exchange is exchange and exchange.stream.full:
+                await self.changed.wait()
+            del exchange, data  # an idle connection must not keep its last response
+
+    def send(self, data: bytes) -> None:
+        """Write inline if the socket takes it, and otherwise in the writer task."""
+        if self.queued or self._send_now is None:
+            self._out.append(data)
+        elif self._send_now((data,)):
+            return
+        self.queued += len(data)
+        self._wake_writer.set()
+
+    async def _write(self, transport: ByteStream) -> None:
+        try:
+            while True:
+                while not self.queued:
+                    await self._wake_writer.wait()
+                size, data, self._out = self.queued, b"".join(self._out), []
+                await transport.send(data)  # after what an inline write has left in the transport
+                self.queued -= size
+                self.changed.set()
+                del data
+        except LOST as error:
+            # A server that rejects a request may close without reading it. The reader then finds its response.
+            await anyio.sleep(_CLOSE_TIMEOUT)
+            self.close(None if self.exchange is None else self.exchange.lost(describe_loss(error)))
+
+
+class _Exchange:
+    """One request on a connection. It has no effect on the connection once that has another ``exchange``."""
+
+    def __init__(self, connection: _Socket, stream: WebClientStream, *, is_sent: bool, is_safe: bool) -> None:
+        self.stream = stream
+        self._socket = connection
+        self._is_sent = is_sent
+        self._is_safe = is_safe
+        self._start = b""
+        """The first bytes of the response."""
+        self._burst = self._interim = 0
+        self._http = h11.Connection(h11.CLIENT, connection.pool.settings.max_header_list)
+        self._http.send(_REQUEST)
+
+    # --- the response ---
+
+    def feed(self, data: bytes) -> Failure | None:
+        """Parse received bytes, or EOF if there are none. Return a failure that ends the connection."""
+        http, stream = self._http, self.stream
+        self._start += data[: 16 - len(self._start)]
+        if not b"HTTP/1.".startswith(self._start[:7]):
+            return Failure(Status.UNAVAILABLE, f"the server does not speak HTTP/1.1: {_describe_start(self._start)}")
+        http.receive_data(data)
+        try:
+            while (event := http.next_event()) is not h11.NEED_DATA:
+                if type(event) is h11.Data:
+                    stream.on_body(bytes(event.data))
+                elif type(event) is h11.Response:
+                    fields = [(name.lower(), value) for name, value in event.headers.raw_items()]
+                    fields.insert(0, (b":status", b"%d" % event.status_code))
+                    stream.on_head(HeaderBlock(fields, list_size(fields)))
+                elif type(event) is h11.EndOfMessage:
+                    self._finish()
+                    break
+                else:
+                    self._interim += 1
+                    if self._interim > _MAX_INTERIM:
+                        return Failure(Status.INTERNAL, f"the server sent more than {_MAX_INTERIM} interim responses")
+        except h11.RemoteProtocolError as error:
+            return self._invalid(error) if data else self.lost("the connection was closed by the peer")
+        return None
+
+    def _finish(self) -> None:
+        connection, http = self._socket, self._http
+        if connection.exchange is not self:
+            return
+        if self._is_sent and not connection.queued and http.their_state is h11.DONE and not any(http.trailing_data):
+            connection.exchange, connection.is_used = None, True
+            connection.pool.add_idle(connection)
+            connection.changed.set()
+        else:
+            connection.close()
+        self.stream.on_end()
+
+    def _invalid(self, error: h11.RemoteProtocolError) -> Failure:
+        if error.error_status_hint == 431:
+            large = headers_too_large(self._socket.pool.settings.max_header_list)
+            return Failure(large.status, large.reason)
+        # h11 quotes the offending line, which may hold a cookie.
+        return Failure(Status.INTERNAL, f"invalid HTTP/1.1 response: {str(error).partition(': ')[0]}")
+
+    def lost(self, reason: str) -> Failure:
+        """Return the failure for a lost connection. The server may have run the call, so only a GET is repeated."""
+        when = "in the middle of the response" if self._start else "before any HTTP/1.1 response"
+        return Failure(Status.UNAVAILABLE, f"{reason} ({when})", unprocessed=self._is_safe and not self._start)
+
+    def resume(self) -> None:
+        self._socket.changed.set()
+
+    # --- the request ---
+
+    @property
+    def queued(self) -> int:
+        return self._socket.queued if self._socket.exchange is self else 0
+
+    def write(self, data: bytes, *, end: bool) -> bool:
+        if self._socket.exchange is self:
+            self._is_sent = end
+            self._socket.send((b"%x\r\n%s\r\n" % (len(data), data) if data else b"") + (b"0\r\n\r\n" if end else b""))
+        # A sender also pauses after each burst, or a fast server would let it starve the event loop.
+        self._burst += len(data)
+        return self._burst < HIGH_WATER and self.queued < HIGH_WATER
+
+    async def room(self) -> None:
+        self._burst = 0
+        await anyio.lowlevel.checkpoint()
+        while self.queued >= HIGH_WATER:
+            await self._socket.changed.wait()
+
+    def abort(self) -> None:
+        if self._socket.exchange is self:
+            self._socket.close()
+
+    release = abort
+
+
+def _describe_start(start: bytes) -> str:
+    if is_tls(start):
+        return "it expects TLS, and this channel is plain text"
+    if start[:1] == b"\0":
+        return "it answered in HTTP/2, as a server does that has only native gRPC"
+    return f"it sent {start!r}"

@@ -1,0 +1,315 @@
+"""One attempt of a call as an HTTP exchange: its buffer, its waits and its end, whatever the protocol."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from time import time
+from typing import TYPE_CHECKING, Final, Protocol
+
+import anyio.lowlevel
+
+from orbit_net._rpc.client.stream import StatusOnly
+from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate
+from orbit_net._rpc.http2.deframer import PREFIX_SIZE, MessageError
+from orbit_net._rpc.http2.hpack import list_size
+from orbit_net._rpc.transport.stream import Failure
+from orbit_net._rpc.web_format import HIGH_WATER
+from orbit_net.errors import LocalProtocolError
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from grpclib.const import Cardinality
+
+    from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.web.connection import WebConnection
+    from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.transport.stream import StreamMeter, StreamWatcher, Waiter
+
+_BURST: Final = 64
+"""Buffered messages that a task may consume before it yields to the event loop."""
+
+
+class ClientExchange(Protocol):
+    """A request that has started. It passes the response to its stream's ``on_`` methods. Sending only queues."""
+
+    @property
+    def queued(self) -> int:
+        """Bytes of the request that are not written yet."""
+
+    def write(self, data: bytes, *, end: bool) -> bool:
+        """Continue a streamed body. Return False if the sender must await :meth:`room`."""
+
+    async def room(self) -> None:
+        """Wait until more can be written, or the exchange has ended."""
+
+    def resume(self) -> None:
+        """Continue reading, because the stream is no longer ``full``."""
+
+    def abort(self) -> None:
+        """Abandon the exchange, unless it is complete."""
+
+    def release(self) -> None:
+        """Free the exchange, which also abandons it."""
+
+
+class WebTemplate(HeaderTemplate):
+    """The constant request headers of a method, with all else that its streams need."""
+
+    __slots__ = ("adapter", "client_streaming", "compression", "content_type", "server_streaming", "settings")
+
+    def __init__(
+        self,
+        fields: Sequence[Field],
+        adapter: type[WebClientStream],
+        cardinality: Cardinality,
+        settings: ChannelSettings,
+        compression: str | None,
+    ) -> None:
+        super().__init__(fields)
+        self.adapter = adapter
+        self.client_streaming, self.server_streaming = cardinality.value
+        self.settings = settings
+        self.compression = compression
+        self.content_type = dict(fields)[b"content-type"]
+
+
+class WebClientStream(ABC):
+    """The base of the adapters: a :class:`TransportStream` that presents a response as gRPC's headers and trailers.
+
+    Every HTTP response has a head, but gRPC's headers rule out a retry (gRFC A6). So ``headers`` is set only with the
+    first message, or when the application waits for the metadata of a streaming call.
+    """
+
+    headers: HeaderBlock | None = None
+    trailers: HeaderBlock | None = None
+    failure: Failure | None = None
+    meter: StreamMeter | None = None
+    watcher: StreamWatcher | None = None
+    ended = released = False
+    _initial: HeaderBlock | None = None
+    """The future value of ``headers``."""
+    _exchange: ClientExchange | None = None
+    _waiter: Waiter | None = None
+    _buffered = _burst = 0
+
+    def __init__(self, connection: WebConnection, template: WebTemplate, fields: list[Field], limit: int) -> None:
+        self.connection = connection
+        self.inbox: deque[bytes] = deque()
+        self._template = template
+        self._fields = fields
+        self._limit = limit
+
+    # --- the protocol ---
+
+    @abstractmethod
+    def _encode(self, message: bytes) -> bytes:
+        """Return the part of the request body for a message."""
+
+    @abstractmethod
+    def _read_head(self, head: HeaderBlock) -> None:
+        """Interpret the response's head, and set ``_initial``. Like the next two, it raises :class:`MessageError`."""
+
+    @abstractmethod
+    def _read_body(self, data: bytes) -> None:
+        """Interpret a part of the body, and pass its messages to :meth:`_deliver`."""
+
+    @abstractmethod
+    def _read_end(self) -> list[Field]:
+        """Return gRPC's trailers for the complete response."""
+
+    # --- sending ---
+
+    def start(self, body: bytes | None) -> None:
+        """Send the request with its whole ``body``, or with None only its head."""
+        self._request(self._template, self._fields, body)
+
+    def _request(self, template: HeaderTemplate, fields: Sequence[Field], body: bytes | None) -> None:
+        try:
+            self._exchange = self.connection.request(self, template, fields, body)
+        except LocalProtocolError as error:
+            self.fail(Failure(Status.RESOURCE_EXHAUSTED, str(error)))
+
+    def send(self, message: bytes, *, end: bool = False) -> bool:
+        if self.done:
+            return True
+        counters = self.connection.counters
+        counters.messages_sent += 1
+        counters.sent_at = time()
+        if (meter := self.meter) is not None:
+            meter.sent_bytes += len(message)
+            if meter.tells:
+                meter.on_sent(message)
+        if self._template.client_streaming:
+            return self._exchange is None or self._exchange.write(self._encode(message), end=end)
+        self.start(self._encode(message))
+        return True
+
+    def send_end(self) -> None:
+        if self._exchange is not None:
+            self._exchange.write(b"", end=True)
+
+    @property
+    def queued_bytes(self) -> int:
+        return 0 if self._exchange is None else self._exchange.queued
+
+    async def room(self) -> None:
+        if self._exchange is not None:
+            await self._exchange.room()
+
+    # --- called by the exchange ---
+
+    @property
+    def done(self) -> bool:
+        """Whether the rest of the exchange no longer matters."""
+        return self.ended or self.released or self.failure is not None
+
+    @property
+    def full(self) -> bool:
+        """Whether the exchange must stop reading until it is resumed."""
+        return self._buffered >= HIGH_WATER
+
+    def on_head(self, head: HeaderBlock) -> None:
+        """Handle the final response's status and headers."""
+        if not self.done:
+            try:
+                self._check(head)
+                self._read_head(head)
+            except MessageError as error:
+                self._reject(error)
+            if self._streams_metadata:
+                self._wake()
+
+    def on_body(self, data: bytes) -> None:
+        """Handle a part of the response's body."""
+        if not self.done:
+            try:
+                self._read_body(data)
+            except MessageError as error:
+                self._reject(error)
+
+    def on_end(self) -> None:
+        """Handle the end of a complete response."""
+        if self.done:
+            return
+        try:
+            fields = self._read_end()
+            trailers = (StatusOnly if self.headers is None else HeaderBlock)(fields, list_size(fields))
+            self._check(trailers)
+        except MessageError as error:
+            self._reject(error)
+            return
+        if isinstance(trailers, StatusOnly):
+            trailers.headers = self._initial or HeaderBlock((), 0)
+        self.trailers, self.ended = trailers, True
+        self.connection.counters.refused += not trailers.ok
+        self._wake()
+
+    def _check(self, block: HeaderBlock) -> None:
+        if block.size > (limit := self._template.settings.max_header_list):
+            raise headers_too_large(limit)
+
+    def _reject(self, error: MessageError) -> None:
+        self.fail(Failure(error.status, error.reason))
+
+    def _deliver(self, messages: Sequence[bytes]) -> None:
+        if messages:
+            self.headers = self._initial
+            self.inbox.extend(messages)
+            self._buffered += sum(map(len, messages)) + PREFIX_SIZE * len(messages)
+            counters = self.connection.counters
+            counters.messages_received += len(messages)
+            counters.received_at = time()
+            self._wake()
+
+    # --- receiving ---
+
+    @property
+    def _streams_metadata(self) -> bool:
+        """Whether the head has arrived, and the server may wait for the application before it continues."""
+        template, initial = self._template, self._initial
+        streaming: bool = template.client_streaming or template.server_streaming
+        return streaming and initial is not None and initial.content_length is None
+
+    async def arrival(self) -> None:
+        if self.headers is None and self._streams_metadata:
+            self.headers = self._initial
+        else:
+            await self._wait()
+
+    async def _wait(self) -> None:
+        if self._waiter is not None:
+            raise LocalProtocolError("another task is already receiving from this call")
+        if not self.released:
+            event = self._waiter = self.connection.new_wakeup()
+            try:
+                await event.wait()
+            finally:
+                self._waiter = None
+
+    def watch(self, waiter: Waiter | None) -> None:
+        self._waiter = waiter
+        if (
+            self.failure is not None and self._exchange is None
+        ):  # unlike an HTTP/2 stream, this one can fail as it opens
+            self._wake()
+
+    def _wake(self) -> None:
+        if self._waiter is not None:
+            self._waiter.set()
+
+    async def receive(self) -> bytes | None:
+        self._burst += 1
+        if not self._burst % _BURST:
+            await anyio.lowlevel.checkpoint()
+        while not self.inbox:
+            if self.done:
+                return None
+            await self._wait()
+        message, was_full = self.inbox.popleft(), self.full
+        self._buffered -= len(message) + PREFIX_SIZE
+        if was_full and not self.full and self._exchange is not None:
+            self._exchange.resume()
+        if (meter := self.meter) is not None:
+            meter.received_bytes += len(message)
+            if meter.tells:
+                meter.on_received(message)
+        return message
+
+    # --- ending ---
+
+    def fail(self, failure: Failure) -> None:
+        if self.failure is None and (failure.urgent or not self.ended):
+            self.failure = failure
+            if failure.urgent:
+                self.inbox.clear()
+            self.reset(0)
+            self._wake()
+
+    def reset(self, error_code: int) -> None:
+        if self._exchange is not None:
+            self._exchange.abort()
+
+    def release(self) -> None:
+        if not self.released:
+            self.released = True
+            exchange, self._exchange = self._exchange, None
+            if exchange is not None:
+                exchange.release()
+            self._wake()
+            if self.watcher is not None:
+                self.watcher.released(self)
+            self.connection.release(self)
+            if self.meter is not None and self.meter.ends:
+                self.meter.on_released(self)
+
+    def abandon(self, on_answer: Callable[[HeaderBlock], None]) -> None:
+        self.release()  # no response can arrive afterwards
+
+
+def headers_too_large(limit: int) -> MessageError:
+    """Return the error for response headers or trailers of more than ``limit`` bytes."""
+    text = f"the response's headers or trailers are larger than the limit of {limit} bytes (max_header_list)"
+    return MessageError(Status.RESOURCE_EXHAUSTED, text)

@@ -1,0 +1,105 @@
+"""The pool of HTTP/1.1 connections."""
+
+import select
+import socket
+
+import anyio
+import pytest
+from anyio.abc import SocketAttribute
+
+from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, Connectivity, WebProtocol
+from orbit_net.errors import RpcError
+from orbit_net.server import Server
+from orbit_net.status import Status
+from support.echo import Echo, EchoStub, RawCodec
+from support.http_server import response, scripted
+from support.settle import until
+from support.timeouts import HANG
+
+pytestmark = pytest.mark.anyio
+
+
+def channel_to(server, **options):
+    protocol = WebProtocol("connect", max_connections=3, max_idle=HANG)
+    return Channel(server.url, protocol=protocol, codec=RawCodec(), **options)
+
+
+async def test_concurrent_calls_reuse_at_most_max_connections():
+    async with scripted(response()) as server, channel_to(server) as channel, anyio.create_task_group() as tasks:
+        for _ in range(20):
+            tasks.start_soon(EchoStub(channel).unary, b"")
+    assert (len(server.heads), len(server.streams)) == (20, 3)
+
+
+@pytest.mark.parametrize(
+    "answer", [response(b"a", connection="close"), response(b"a") + response(b"unrequested")], ids=["close", "extra"]
+)
+async def test_connection_is_not_reused_after_close_or_extra_bytes(answer):
+    async with scripted(answer) as server, channel_to(server) as channel:
+        assert [await EchoStub(channel).unary(b"") for _ in range(2)] == [b"a", b"a"]
+    assert len(server.streams) == 2
+
+
+async def test_response_may_follow_an_interim_one_and_end_with_the_connection():
+    answer = b"HTTP/1.1 100 Continue\r\n\r\n" + response(b"a", content_length=None)
+    async with scripted(answer, close=True) as server, channel_to(server) as channel:
+        assert await EchoStub(channel).unary(b"") == b"a"
+
+
+async def test_connection_closed_while_the_loop_was_blocked_is_not_used():
+    async with scripted(response(b"a")) as server, channel_to(server) as channel:
+        await EchoStub(channel).unary(b"")
+        [idle] = channel.subchannel.connection._idle
+        server.streams[0].extra(SocketAttribute.raw_socket).shutdown(socket.SHUT_WR)
+        assert select.select([idle._raw], [], [], HANG)[0]
+        assert await EchoStub(channel).unary(b"") == b"a"
+    assert (len(server.heads), len(server.streams)) == (2, 2)
+
+
+async def test_idle_timeout_closes_the_connections_and_the_next_call_reconnects():
+    settings = ChannelSettings(idle_timeout=0.01)
+    async with scripted(response(b"a")) as server, channel_to(server, settings=settings) as channel:
+        for _ in range(2):
+            assert await EchoStub(channel).unary(b"") == b"a"
+            await until(lambda: channel.state is Connectivity.IDLE and server.closed == len(server.streams))
+
+
+async def test_failed_reconnect_fails_a_call_unless_it_waits_for_ready():
+    async def dial(address):
+        if refusals:
+            raise refusals.pop()
+        return await anyio.connect_tcp(address.host, address.port)
+
+    refusals, settings = [], ChannelSettings(backoff=BackoffPolicy(initial=0.001))
+    answer = response(b"a", connection="close")
+    async with scripted(answer) as server, channel_to(server, dial=dial, settings=settings) as channel:
+        stub = EchoStub(channel)
+        await stub.unary(b"1")
+        refusals += [ConnectionRefusedError()] * 3
+        assert await stub.unary(b"2", wait_for_ready=True) == b"a"
+        refusals += [ConnectionRefusedError()] * 3
+        with pytest.raises(RpcError) as caught:
+            await stub.unary(b"3")
+    assert (caught.value.status, server.bodies) == (Status.UNAVAILABLE, [b"1", b"2"])
+
+
+async def test_early_response_ends_an_endless_upload():
+    async with scripted(response(b"", "text/plain", 403)) as server, channel_to(server) as channel:
+        with pytest.raises(RpcError) as caught:
+            await EchoStub(channel).sum(iter(lambda: b"a", None))
+    assert caught.value.status is Status.PERMISSION_DENIED
+
+
+async def test_bidirectional_call_is_unimplemented_and_sends_nothing():
+    async with scripted(response()) as server, channel_to(server) as channel:
+        with pytest.raises(RpcError, match="HTTP/2") as caught:
+            await anext(EchoStub(channel).chat([b"a"]))
+    assert (caught.value.status, server.heads) == (Status.UNIMPLEMENTED, [])
+
+
+async def test_native_only_server_is_named_in_the_error():
+    async with Server([Echo()], codec=RawCodec()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, protocol="connect", codec=RawCodec()) as channel:
+            with pytest.raises(RpcError, match="native gRPC"):
+                await EchoStub(channel).unary(b"")
