@@ -23,7 +23,7 @@ from orbit_net import sync
 from orbit_net._base.fork import reset_in_child
 from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.loop_bound import LoopBound
-from orbit_net._rpc.sync.loops import start_thread
+from orbit_net._rpc.sync.loops import current_threads
 from orbit_net._rpc.sync.on_drop import Disarmed, OnDrop
 from orbit_net._rpc.sync.operation import Operation
 from orbit_net._rpc.sync.request_queue import RequestThread
@@ -106,7 +106,7 @@ class _Callbacks:
         self._queue.append(callback)
         if self._claim():
             try:
-                start_thread(self._run)
+                current_threads().start(self._run)
             except RuntimeError:  # the program is exiting, or out of threads: the next callback tries again
                 self._idle.append(True)
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from concurrent import futures
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._rpc.sync.loops import current_threads
 from orbit_net.grpcio._interfaces import Future
 from orbit_net.grpcio._types import ChannelConnectivity, FutureCancelledError, FutureTimeoutError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from threading import Lock
 
     from orbit_net.grpcio._interfaces import Channel
 
@@ -18,8 +21,14 @@ if TYPE_CHECKING:
 class _ChannelReadyFuture(Future):
     def __init__(self, channel: Channel) -> None:
         self._future: futures.Future[bool] = futures.Future()  # False means cancelled
+        self._waiters: set[Lock] = set()
+        self._future.add_done_callback(self._wake)
         self._future.add_done_callback(lambda _: channel.unsubscribe(self._on_state))
         channel.subscribe(self._on_state, try_to_connect=True)
+
+    def _wake(self, _: object) -> None:
+        for waiter in self._waiters.copy():
+            waiter.release()
 
     def _on_state(self, state: ChannelConnectivity) -> None:
         if state is ChannelConnectivity.READY:
@@ -44,11 +53,17 @@ class _ChannelReadyFuture(Future):
         return self._future.done()
 
     def result(self, timeout: float | None = None) -> None:
+        # Not the future's own wait, which would freeze a browser.
+        threads = current_threads()
+        waiter = threads.new_lock()
+        waiter.acquire()
+        self._waiters.add(waiter)
         try:
-            ready = self._future.result(timeout)
-        except TimeoutError:
-            raise FutureTimeoutError from None
-        if not ready:
+            if not (self.done() or threads.acquire(waiter, inf if timeout is None else timeout)):
+                raise FutureTimeoutError
+        finally:
+            self._waiters.discard(waiter)
+        if not self._future.result():
             raise FutureCancelledError
 
     exception = traceback = result

@@ -63,9 +63,9 @@ def _new_loop() -> LoopThread:
     return LoopThread()
 
 
-def start_thread(function: Callable[[], object]) -> None:
-    """Run a function that may block. Raises :class:`RuntimeError` if no thread can be started."""
-    (numbered(MAIN).threads if _IN_BROWSER else Threads()).start(function)
+def current_threads() -> Threads:
+    """Return the kind of threads and locks that the process has now."""
+    return numbered(MAIN).threads if _IN_BROWSER else Threads()
 
 
 def loop_thread() -> LoopThread:
