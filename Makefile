@@ -37,12 +37,13 @@ UNIT_pypy := -m 'not stress and (jit or not once)' $(addprefix tests/cluster/,ac
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
 ADAPTER := tests/interop/test_adapter.py
+WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 TONIC := tests/interop/tonic
 NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
 
 .PHONY: help demo gen test lint types docs build clean test-all slow floods costs mutants wallets pure interop grpcio conformance \
-	connect-conformance web-clients chaos administer flaky stalls coverage bench profile release lock node-tools go-programs
+	connect-conformance web-clients web-channel chaos administer flaky stalls coverage bench profile release lock node-tools go-programs
 
 help:
 	@sed -n -e 's/^## //p' -e 's/^\([a-z%-]*\):.*## /  \1	/p' Makefile | sed 's/%/NAME/' | expand -t 23
@@ -86,7 +87,7 @@ test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-progr
 	$(MAKE) -j2 $(SYNC) conformance sim-tx
 	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio python-3.12 python-3.13 \
 		python-pypy mutants sim-raft sim-actors pure $(call pick,,python-3.14 python-3.14t web-clients)
-	$(MAKE) costs connect-conformance wallets demo
+	$(MAKE) web-channel costs connect-conformance wallets demo
 	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
 
 slow: .venv/installed .venv-full/group-integrations node-tools go-programs ## run the slow tier, without interop and stress tests
@@ -145,8 +146,12 @@ connect-conformance: .venv-full/group-integrations ## run the Connect conformanc
 	$(BIN)/python scripts/connect_conformance $(call pick,--loop asyncio --mode server --mode client)
 
 web-clients: .venv-full/installed .venv-web/ready ## call the web example with curl, buf and Chromium, and check its OpenAPI document
-	@if ! $(MAKE) -s .venv-web/node 2> /dev/null; then $(call without,the web clients (need npm and its registry)); exit; fi; \
-	$(call isolated,$(BIN)/pytest -q tests/web_clients)
+	@if ! $(MAKE) -s .tools/web/installed 2> /dev/null; then $(call without,the web clients (need npm and its registry)); exit; fi; \
+	$(call isolated,$(BIN)/pytest -q tests/web_clients $(addprefix --ignore=,$(WEB_CHANNEL)))
+
+web-channel: .venv-full/group-bench dist/wheel ## test the gRPC-Web and Connect client against connect-es and connectrpc, and in Chromium
+	@if ! $(MAKE) -s .tools/web/installed .tools/web/wheels; then $(call without,the web peers (need npm and its registry)); exit; fi; \
+	$(call isolated,$(BIN)/pytest -q $(WEB_CHANNEL))
 
 ## Searches, measurements and maintenance (not part of test-all):
 
@@ -236,13 +241,18 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	$(PIP) --python .venv-web install -q --no-compile -r $<
 	touch $@
 
-.venv-web/node: $(wildcard tests/web_clients/package*.json) .venv-web/ready
+.tools/web/installed: $(wildcard tests/web_clients/package*.json)
 .tools/node/installed: $(wildcard tests/interop/node/package*.json)
-.venv-web/node .tools/node/installed:
+.tools/web/installed .tools/node/installed:
 	mkdir -p $(@D)
 	cp $(filter %.json,$^) $(@D)
 	cd $(@D) && $(NPM)
 	touch $@
+
+.tools/web/wheels: .tools/node/installed scripts/pyodide_pins.py .venv/ready
+	rm -rf $@ $@.new
+	$(PIP) download -q --only-binary=:all: --platform=any --python-version=3.14 --no-deps -d $@.new $$($(PURE)/python scripts/pyodide_pins.py)
+	mv $@.new $@
 
 node-tools:
 	@$(MAKE) -s .tools/node/installed 2> /dev/null || { $(call without,the Node.js tools (need npm and its registry)); }

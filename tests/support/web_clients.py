@@ -12,6 +12,7 @@ import pytest
 from orbit_net.server import BoundAddress
 
 TOOLS = Path(__file__).parents[2] / ".venv-web"
+PACKAGES = Path(__file__).parents[2] / ".tools/web"
 SECONDS = 150
 
 

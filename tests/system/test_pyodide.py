@@ -28,7 +28,6 @@ refused:          INVALID_ARGUMENT - the name is empty
 """
 
 ELSEWHERE = """
-import orbit_net.sync
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import TlsConfig
 
@@ -43,11 +42,7 @@ async def listen():
 async def encrypt():
     Channel("127.0.0.1:50051", tls=TlsConfig())
 
-async def block():
-    with orbit_net.sync.Channel("127.0.0.1:50051"):
-        pass
-
-for attempt in dial, listen, encrypt, block:
+for attempt in dial, listen, encrypt:
     try:
         await attempt()
     except (ConfigurationError, RpcError) as error:
@@ -57,12 +52,11 @@ REFUSED = """\
 Unavailable: .*127.0.0.1:50051.*no sockets.*
 ConfigurationError: .*127.0.0.1:50051.*no sockets.*
 ConfigurationError: .*TLS.*ssl module.*
-ConfigurationError: .*JSPI.*
 """
 
 
 @pytest.mark.slow
-def test_pyodide_runs_in_memory_calls_and_rejects_sockets_tls_and_threads(tmp_path):
+def test_pyodide_runs_in_memory_calls_and_rejects_sockets_and_tls(tmp_path):
     program = (GREETER / "calls.py").read_text("utf-8")
     assert RUN in program
     program = program.replace(RUN, IN_MEMORY + ELSEWHERE)

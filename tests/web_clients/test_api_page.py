@@ -11,12 +11,12 @@ import pytest
 from orbit_net.frameworks import lifespan
 from orbit_net.server import AsgiApplication, Server, WebSettings
 from support.shop import shop
-from support.web_clients import SECONDS, TOOLS, program, run, run_against
+from support.web_clients import PACKAGES, SECONDS, TOOLS, program, run, run_against
 
 pytestmark = pytest.mark.slow
 
 WEB = WebSettings(docs_path="/help/api", openapi_patch={"info": {"title": "Shop API"}})
-ENV = {**os.environ, "NODE_PATH": str(TOOLS / "node_modules")}
+ENV = {**os.environ, "NODE_PATH": str(PACKAGES / "node_modules")}
 EXPECTED = {
     "problems": [],
     "denied": "unauthenticated",

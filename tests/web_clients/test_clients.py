@@ -25,7 +25,7 @@ from orbit_net.server import Server
 from support.certificates import Site
 from support.etcd_server import free_ports
 from support.web import files as files_service
-from support.web_clients import SECONDS, TOOLS, program, run
+from support.web_clients import PACKAGES, SECONDS, TOOLS, program, run
 
 pytestmark = pytest.mark.slow
 
@@ -68,7 +68,7 @@ def curl(*arguments):
 
 def browse(*arguments):
     chromium = program(os.environ.get("CHROMIUM", "chromium"), "chromium-browser", "google-chrome")
-    env = {**os.environ, "NODE_PATH": str(TOOLS / "node_modules")}
+    env = {**os.environ, "NODE_PATH": str(PACKAGES / "node_modules")}
     return json.loads(run(program("node"), HERE / "browser.cjs", chromium, *arguments, env=env))
 
 
@@ -95,7 +95,7 @@ def descriptors(tmp_path):
 
 @pytest.mark.parametrize("protocol", ["connect", "grpcweb", "grpc"])
 def test_buf_curl_calls_over_both_http_versions(server, protocol, descriptors):
-    buf = [program(str(TOOLS / "node_modules" / ".bin" / "buf")), "curl", f"--protocol={protocol}"]
+    buf = [program(str(PACKAGES / "node_modules" / ".bin" / "buf")), "curl", f"--protocol={protocol}"]
     reflection, schema = "--http2-prior-knowledge", f"--schema={descriptors}"
     for option in [reflection] if protocol == "grpc" else [reflection, schema]:
         added = run(*buf, option, "-d", '{"title": "Émile"}', f"{server}/library.v1.Library/AddBook")
