@@ -89,7 +89,7 @@ class WebConnection(ABC):
     def close(self, message: str = "the connection was closed") -> None:
         self.lives = False
         for stream in list(self._streams):
-            stream.fail(Failure(Status.UNAVAILABLE, message))
+            stream.fail(Failure(Status.UNAVAILABLE, message) if stream.started else unsent(message))
         self._changed.set()
         self._notify()
 

@@ -6,6 +6,7 @@ doing that again would cost more than the rest of the call. A reader and a write
 
 from __future__ import annotations
 
+import re
 import socket
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -48,6 +49,11 @@ _MIN_AGE: Final = 30.0
 _CLOSE_TIMEOUT: Final = 1.0
 _MAX_INTERIM: Final = 100
 """1xx responses that may precede the final one."""
+_FRAMING: Final = frozenset({b"connection", b"content-length", b"keep-alive", b"transfer-encoding"})
+_LASTING: Final = (b"connection", b"keep-alive")
+_PLAIN_HEAD: Final = re.compile(rb"HTTP/1\.1 200 [ -~]*\r\n((?:[\w-]+: [!-~][ -~]*(?<! )\r\n)+)\r\n")
+_FIELD: Final = re.compile(rb"([^:]+): ([^\r]+)\r\n")
+_MAX_PLAIN_HEAD: Final = 4_096
 _REQUEST: Final = h11.Request(method="GET", target="/", headers=[("host", "")])
 """Prepares h11 for a response, whose framing is the same for GET and POST."""
 
@@ -260,14 +266,21 @@ class _Exchange:
         self._start = b""
         """The first bytes of the response."""
         self._burst = self._interim = 0
-        self._http = h11.Connection(h11.CLIENT, connection.pool.settings.max_header_list)
-        self._http.send(_REQUEST)
+        self._http: h11.Connection | None = None
 
     # --- the response ---
 
     def feed(self, data: bytes) -> Failure | None:
         """Parse received bytes, or EOF if there are none. Return a failure that ends the connection."""
         http, stream = self._http, self.stream
+        if http is None:
+            if (whole := _whole_response(data)) is not None:
+                stream.on_head(whole[0])
+                stream.on_body(whole[1])
+                self._finish(reusable=True)
+                return None
+            http = self._http = h11.Connection(h11.CLIENT, self._socket.pool.settings.max_header_list)
+            http.send(_REQUEST)
         self._start += data[: 16 - len(self._start)]
         if not b"HTTP/1.".startswith(self._start[:7]):
             return Failure(Status.UNAVAILABLE, f"the server does not speak HTTP/1.1: {_describe_start(self._start)}")
@@ -277,11 +290,9 @@ class _Exchange:
                 if type(event) is h11.Data:
                     stream.on_body(bytes(event.data))
                 elif type(event) is h11.Response:
-                    fields = [(name.lower(), value) for name, value in event.headers.raw_items()]
-                    fields.insert(0, (b":status", b"%d" % event.status_code))
-                    stream.on_head(HeaderBlock(fields, list_size(fields)))
+                    stream.on_head(_head(event.status_code, list(event.headers)))
                 elif type(event) is h11.EndOfMessage:
-                    self._finish()
+                    self._finish(reusable=http.their_state is h11.DONE and not any(http.trailing_data))
                     break
                 else:
                     self._interim += 1
@@ -291,11 +302,11 @@ class _Exchange:
             return self._invalid(error) if data else self.lost("the connection was closed by the peer")
         return None
 
-    def _finish(self) -> None:
-        connection, http = self._socket, self._http
+    def _finish(self, *, reusable: bool) -> None:
+        connection = self._socket
         if connection.exchange is not self:
             return
-        if self._is_sent and not connection.queued and http.their_state is h11.DONE and not any(http.trailing_data):
+        if reusable and self._is_sent and not connection.queued:
             connection.exchange, connection.is_used = None, True
             connection.pool.add_idle(connection)
             connection.changed.set()
@@ -343,6 +354,29 @@ class _Exchange:
             self._socket.close()
 
     release = abort
+
+
+def _head(status: int, fields: list[Field]) -> HeaderBlock:
+    """Return a head without the fields of the connection, which are invalid in a header block."""
+    others = [field for field in fields if field[0] not in _FRAMING]
+    head = HeaderBlock([(b":status", b"%d" % status), *others], list_size(fields))
+    if (length := dict(fields).get(b"content-length")) is not None:
+        head.content_length = int(length)
+    return head
+
+
+def _whole_response(data: bytes) -> tuple[HeaderBlock, bytes] | None:
+    """Return the head and the body if ``data`` is exactly one ordinary, successful response on a lasting connection.
+
+    Fast path: h11, which takes all other responses, costs more than a third of a small call.
+    """
+    if (found := _PLAIN_HEAD.match(data, 0, _MAX_PLAIN_HEAD)) is None:
+        return None
+    fields = [(name.lower(), value) for name, value in _FIELD.findall(found[1])]
+    framing = [field for field in fields if field[0] in _FRAMING and field[0] != b"keep-alive" and field != _LASTING]
+    if framing != [(b"content-length", b"%d" % (len(data) - found.end()))]:
+        return None
+    return _head(200, fields), data[found.end() :]
 
 
 def _describe_start(start: bytes) -> str:

@@ -70,6 +70,7 @@ class Adapter(WebClientStream):
     def _set_initial(self, fields: Sequence[Field]) -> None:
         encoding = (self._head.get(self.encoding_header) or b"identity").lower()
         self._initial = HeaderBlock([(b"grpc-encoding", encoding), *metadata_fields(fields)], 0)
+        self._initial.content_length = self._head.content_length
 
     def _read_page(self, data: bytes) -> None:
         self._body += data[:ENOUGH]

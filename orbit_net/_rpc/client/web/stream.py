@@ -126,6 +126,11 @@ class WebClientStream(ABC):
         """Send the request with its whole ``body``, or with None only its head."""
         self._request(self._template, self._fields, body)
 
+    @property
+    def started(self) -> bool:
+        """Whether the transport has the request."""
+        return self._exchange is not None
+
     def _request(self, template: HeaderTemplate, fields: Sequence[Field], body: bytes | None) -> None:
         try:
             self._exchange = self.connection.request(self, template, fields, body)
@@ -251,9 +256,7 @@ class WebClientStream(ABC):
 
     def watch(self, waiter: Waiter | None) -> None:
         self._waiter = waiter
-        if (
-            self.failure is not None and self._exchange is None
-        ):  # unlike an HTTP/2 stream, this one can fail as it opens
+        if self.failure is not None and not self.started:  # it has failed as it opened
             self._wake()
 
     def _wake(self) -> None:

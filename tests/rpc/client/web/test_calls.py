@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 
 import anyio
 import pytest
+from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError
 
 from orbit_net.client import Channel, ChannelSettings, RoundRobin, WebProtocol
@@ -184,3 +185,13 @@ async def test_round_robin_reaches_each_server_and_observers_see_each_call_end(p
                     peers.add(str(call.peer))
     assert peers == {first, second}
     witness.check()
+
+
+async def test_request_that_has_not_started_moves_to_a_new_connection(protocol):
+    async with calling(protocol, Echo()) as stub:
+        async with stub.channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes) as call:
+            await call.send_request()
+            stub.channel.subchannel.connection.close()
+            await call.send_message(b"a")
+            assert await call.recv_message() == b"a"
+        assert stub.channel.subchannel.streams == 0

@@ -1,12 +1,15 @@
 """The pool of HTTP/1.1 connections."""
 
+import random
 import select
 import socket
 
 import anyio
+import h11
 import pytest
 from anyio.abc import SocketAttribute
 
+from orbit_net._rpc.client.web.http1 import _head, _whole_response
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, Connectivity, WebProtocol
 from orbit_net.errors import RpcError
 from orbit_net.server import Server
@@ -103,3 +106,29 @@ async def test_native_only_server_is_named_in_the_error():
         async with Channel(target, protocol="connect", codec=RawCodec()) as channel:
             with pytest.raises(RpcError, match="native gRPC"):
                 await EchoStub(channel).unary(b"")
+
+
+def test_fast_path_reads_each_response_that_it_accepts_as_h11_does():
+    chance, accepted = random.Random(1), 0
+    names = [b"Content-Length", b"connection", b"Keep-Alive", b"transfer-encoding", b"a", b"B_c", b"d"]
+    values = [b"2", b"keep-alive", b"close", b"chunked", b"a: b", b"a ", b"", b"02"]
+    for _ in range(3_000):
+        lines = [b"%s: %s" % (chance.choice(names), chance.choice(values)) for _ in range(chance.randrange(3))]
+        data = bytearray(b"\r\n".join([b"HTTP/1.1 200 OK", *lines, b"content-length: 2", b"", b"ab"]))
+        if chance.random() < 0.5:
+            at = chance.randrange(len(data))
+            data[at : at + chance.randrange(2)] = [chance.choice(b" \t\r\n:0\0\xff")]
+        if (whole := _whole_response(bytes(data))) is not None:
+            http = h11.Connection(h11.CLIENT)
+            http.receive_data(data)
+            event, body, _ = (http.next_event() for _ in range(3))
+            plain, fast = _head(event.status_code, list(event.headers)), whole[0]
+            assert (fast.pseudo, fast.fields, fast.size, whole[1]) == (
+                plain.pseudo,
+                plain.fields,
+                plain.size,
+                body.data,
+            )
+            assert (http.their_state, http.trailing_data[0]) == (h11.DONE, b"")
+            accepted += 1
+    assert accepted > 500
