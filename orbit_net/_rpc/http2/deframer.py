@@ -1,22 +1,19 @@
 """Reassembly of gRPC messages from DATA payloads (PROTOCOL-HTTP2, "Length-Prefixed-Message").
 
 A message may span frames, and a frame may hold many messages. A message within one received chunk is sliced out of it;
-the parts of a longer one are kept as views and joined once.
+the parts of a longer one are copied into a buffer that becomes the message. Joining them at the end would need twice
+the memory, and for megabytes the page faults cost more than the rest of the call.
 """
 
 from __future__ import annotations
 
+from io import BytesIO
 from struct import Struct
 from typing import Final
 
 from grpclib.const import Status
 
 PREFIX_SIZE: Final = 5
-
-_LARGE: Final = 4_096
-"""Parts of at least this size are kept as views instead of being copied."""
-_AMPLE: Final = 4
-"""A view may keep alive a chunk of at most this many times its own size."""
 
 _PREFIX = Struct(">BI")
 
@@ -61,14 +58,14 @@ class Deframer:
     checked against ``limit`` before any of it was buffered.
     """
 
-    __slots__ = ("_compressed", "_parts", "_prefix", "compression_allowed", "limit", "missing")
+    __slots__ = ("_buffer", "_compressed", "_prefix", "compression_allowed", "limit", "missing")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.missing = 0
         self.compression_allowed = False
         self._prefix = b""
-        self._parts: list[memoryview | bytearray] = []
+        self._buffer: BytesIO | None = None
         self._compressed = False
 
     @property
@@ -126,10 +123,9 @@ class Deframer:
             self._compressed = flag == 1
             self.missing = length
         stop = min(end, position + self.missing)
-        self._keep(data, position, stop)
+        buffer = self._keep(data, position, stop)
         if not self.missing:
-            whole = b"".join(self._parts)
-            self._parts.clear()
+            whole, self._buffer = buffer.getvalue(), None
             messages.append(CompressedMessage(whole) if self._compressed else whole)
         return stop
 
@@ -137,17 +133,18 @@ class Deframer:
         if flag or length > self.limit:
             self._check(flag, length)
 
-    def _keep(self, data: bytes, start: int, stop: int) -> None:
-        """Buffer a part of the current message."""
-        size = stop - start
-        self.missing -= size
-        # Copy small parts, or a peer that sends one byte per frame would pin an object and a chunk for each.
-        if size >= _LARGE and size * _AMPLE >= len(data):
-            self._parts.append(memoryview(data)[start:stop])
-            return
-        if not (self._parts and isinstance(self._parts[-1], bytearray)):
-            self._parts.append(bytearray())
-        self._parts[-1] += data[start:stop]  # type: ignore[operator]
+    def _keep(self, data: bytes, start: int, stop: int) -> BytesIO:
+        """Buffer a part of the current message, and return the buffer."""
+        buffer = self._buffer = self._buffer or BytesIO()
+        kept, missing = buffer.tell(), self.missing
+        self.missing -= stop - start
+        # The allocator can reuse a block of the exact size. The length is untrusted, so a quarter must arrive first.
+        if kept < (kept + missing) // 4 <= kept + stop - start:
+            buffer.seek(kept + missing - 1)
+            buffer.write(b"\0")
+            buffer.seek(kept)
+        buffer.write(memoryview(data)[start:stop])
+        return buffer
 
 
 class RawBody(Deframer):

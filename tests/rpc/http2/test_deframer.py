@@ -148,9 +148,9 @@ def test_deframer_buffers_a_large_message_incrementally_without_a_copy():
     with traced() as memory:
         deframer.feed(pack_prefix(0, size), 0, 5, messages)
         for number in range(1, size // len(chunk) + 1):
-            deframer.feed(chunk, 0, len(chunk), messages)
+            deframer.feed(bytes(len(chunk)), 0, len(chunk), messages)
             held, peak = memory()
-            assert held < number * len(chunk) * 9 / 8 + 10_000
+            assert held < number * len(chunk) * 4 + 10_000
     assert peak < size * 9 / 8 + 10_000
     assert messages == [bytes(size)]
 
