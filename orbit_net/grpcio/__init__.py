@@ -1,7 +1,8 @@
 """The API of grpcio's ``grpc`` package on top of orbit_net: ``from orbit_net import grpcio as grpc``."""
 
-from orbit_net.grpcio import aio as aio
-from orbit_net.grpcio import experimental as experimental
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import lazy_exports
 from orbit_net.grpcio._channel import insecure_channel, secure_channel
 from orbit_net.grpcio._credentials import (
     access_token_call_credentials,
@@ -52,17 +53,6 @@ from orbit_net.grpcio._interfaces import (
 )
 from orbit_net.grpcio._ready_future import channel_ready_future
 from orbit_net.grpcio._runtime_protos import protos, protos_and_services, services
-from orbit_net.grpcio._server import server
-from orbit_net.grpcio._server_credentials import (
-    alts_server_credentials,
-    dynamic_ssl_server_credentials,
-    insecure_server_credentials,
-    local_server_credentials,
-    ssl_server_certificate_configuration,
-    ssl_server_credentials,
-    xds_server_credentials,
-)
-from orbit_net.grpcio._servicers import Servicers as Servicers
 from orbit_net.grpcio._types import (
     CallCredentials,
     ChannelConnectivity,
@@ -76,7 +66,42 @@ from orbit_net.grpcio._types import (
     ServerCredentials,
     StatusCode,
 )
-from orbit_net.grpcio._wrap import wrap_channel as wrap_channel
+
+if TYPE_CHECKING:
+    from orbit_net.grpcio import aio as aio
+    from orbit_net.grpcio import experimental as experimental
+    from orbit_net.grpcio._server import server
+    from orbit_net.grpcio._server_credentials import (
+        alts_server_credentials,
+        dynamic_ssl_server_credentials,
+        insecure_server_credentials,
+        local_server_credentials,
+        ssl_server_certificate_configuration,
+        ssl_server_credentials,
+        xds_server_credentials,
+    )
+    from orbit_net.grpcio._servicers import Servicers as Servicers
+    from orbit_net.grpcio._wrap import wrap_channel as wrap_channel
+else:
+    # A blocking client needs none of these, and command-line tools pay for each import on every run.
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "orbit_net.grpcio._server": ["server"],
+            "orbit_net.grpcio._server_credentials": [
+                "alts_server_credentials",
+                "dynamic_ssl_server_credentials",
+                "insecure_server_credentials",
+                "local_server_credentials",
+                "ssl_server_certificate_configuration",
+                "ssl_server_credentials",
+                "xds_server_credentials",
+            ],
+            "orbit_net.grpcio._servicers": ["Servicers"],
+            "orbit_net.grpcio._wrap": ["wrap_channel"],
+        },
+        submodules=["_server", "_simple_stubs", "_typing", "aio", "experimental"],
+    )
 
 __all__ = [
     "AuthMetadataContext",

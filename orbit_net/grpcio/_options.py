@@ -19,7 +19,6 @@ import anyio
 from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.client.config.method_table import USER_AGENT
 from orbit_net._rpc.transport.address import TcpAddress, parse_target
-from orbit_net._rpc.transport.credentials import Credentials
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net.client import (
     BackoffPolicy,
@@ -45,22 +44,21 @@ from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-    from ssl import SSLContext
 
     from orbit_net._rpc.transport.connection import Connection
-    from orbit_net.client import Balancing
+    from orbit_net._rpc.transport.credentials import Credentials
+    from orbit_net.client import Balancing, TlsConfig
     from orbit_net.grpcio._credentials import Security
 
 _log = logging.getLogger("orbit_net.grpcio")
 
 
-class _Tls(Credentials):
-    """Like grpcio, matches the common name of a server's certificate that has no DNS names."""
+def _credentials(config: TlsConfig) -> TlsConfig | Credentials:
+    if sys.platform == "emscripten":  # the browser does TLS
+        return config
+    from orbit_net._rpc.transport.credentials import CommonNameCredentials  # noqa: PLC0415 - not for plaintext
 
-    def _build(self) -> SSLContext:
-        context = super()._build()
-        context.hostname_checks_common_name = True
-        return context
+    return CommonNameCredentials.for_client(config)
 
 
 class _Native(Channel):
@@ -266,8 +264,7 @@ def channel_factory(
 
     def create() -> Channel:
         try:
-            tls = None if security.tls is None else security.tls(server_name=server_name)
-            return make(tls=tls if tls is None or sys.platform == "emscripten" else _Tls.for_client(tls))
+            return make(tls=None if security.tls is None else _credentials(security.tls(server_name=server_name)))
         except ConfigurationError as error:
             return _failing_channel(Status.UNAVAILABLE, error)
 

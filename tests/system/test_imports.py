@@ -28,6 +28,7 @@ FEW = [
     "orbit_net._rpc.client.pool",
     "orbit_net._rpc.client.retry.hedging",
     "orbit_net._rpc.client.state_stats",
+    "orbit_net._rpc.client.web",
     "orbit_net._rpc.server.call_stats",
     "orbit_net._rpc.server.load",
     "orbit_net._rpc.transport.connection_stats",
@@ -88,6 +89,15 @@ def test_plain_client_or_server_imports_no_optional_modules(program, others):
     loaded = loaded_by(program)
     assert "orbit_net" in loaded
     assert among(loaded, [*FEW, *others]) == []
+
+
+@pytest.mark.slow
+def test_grpcio_client_imports_no_server_and_aio_only_on_access():
+    program = "from orbit_net import grpcio; grpcio.install(); import grpc; grpc.insecure_channel('localhost:1')"
+    unused = ["orbit_net._rpc.server", *(name for name in FEW if name != "orbit_net._rpc.sync")]
+    assert among(loaded_by(program), [*unused, "orbit_net.grpcio.aio"]) == []
+    assert among(loaded_by(f"{program}; grpc.aio.Channel"), unused) == []
+    assert among(loaded_by(f"{program}; grpc._server, grpc.experimental.aio.server"), ["orbit_net._rpc.server"])
 
 
 @pytest.mark.slow

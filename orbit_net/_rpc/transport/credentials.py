@@ -360,6 +360,15 @@ class WebCredentials(Credentials):
     _protocols: ClassVar[tuple[str, ...]] = ("h2", "http/1.1")
 
 
+class CommonNameCredentials(Credentials):
+    """Like grpcio, matches the common name of a server's certificate that has no DNS names."""
+
+    def _build(self) -> ssl.SSLContext:
+        context = super()._build()
+        context.hostname_checks_common_name = True
+        return context
+
+
 def _is_for(stream: TlsStream, name: str) -> bool:
     """Whether the peer's certificate has the DNS name, or a wildcard for its first label (RFC 9525 §6.3)."""
     parent = name.lower().partition(".")[2]

@@ -1,5 +1,8 @@
 """The API of ``grpc.aio``, on asyncio and trio."""
 
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import lazy_exports
 from orbit_net.grpcio._cython.cygrpc import (
     EOF,
     AbortError,
@@ -37,9 +40,15 @@ from orbit_net.grpcio.aio._interceptor import (
     UnaryUnaryClientInterceptor,
 )
 from orbit_net.grpcio.aio._metadata import Metadata
-from orbit_net.grpcio.aio._server import Servicers as Servicers
-from orbit_net.grpcio.aio._server import server
 from orbit_net.grpcio.aio._typing import ChannelArgumentType as ChannelArgumentType
+
+if TYPE_CHECKING:
+    from orbit_net.grpcio.aio._server import Servicers as Servicers
+    from orbit_net.grpcio.aio._server import server
+else:  # SDKs import this package even for blocking calls
+    __getattr__, __dir__ = lazy_exports(
+        __name__, {"orbit_net.grpcio.aio._server": ["Servicers", "server"]}, submodules=["_server"]
+    )
 
 __all__ = [
     "EOF",
