@@ -43,6 +43,8 @@ from betterproto2 import Casing, OutputFormat
 
 from orbit_net._rpc.codec import times
 from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.codec.compilation import variant_of
+from orbit_net._rpc.codec.equality import listed, make_equal
 from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.fields import OPTIONS, FieldOptions, fields_of, is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name
@@ -281,8 +283,8 @@ class Message(betterproto2.Message):
     def __eq__(self, other: object) -> bool:
         if type(self) is not type(other):
             return NotImplemented
-        pairs = ((_plain(self, one.name), _plain(other, one.name)) for one in fields_of(type(self)))
-        return all(mine == theirs or (mine != mine and theirs != theirs) for mine, theirs in pairs)
+        equal: bool = variant_of(type(self), make_equal, None)(self, other)
+        return equal
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -309,13 +311,8 @@ class Message(betterproto2.Message):
         return next((name for name in members if getattr(self, name) is not None), None)
 
 
-def _plain(message: object, name: str) -> Any:
-    value = getattr(message, name)
-    return value.tolist() if hasattr(value, "__array__") and hasattr(value, "tolist") else value
-
-
 def _is_set(message: Any, name: str) -> bool:
-    return bool(_plain(message, name) != message.__dataclass_fields__[name].default_factory())
+    return bool(listed(getattr(message, name)) != message.__dataclass_fields__[name].default_factory())
 
 
 class WellKnownBase(Message):

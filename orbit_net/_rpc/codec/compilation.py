@@ -24,8 +24,7 @@ if TYPE_CHECKING:
 
 _RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {
     "new": object.__new__,
-    "pack": struct.pack,
-    "unpack_from": struct.unpack_from,
+    "Struct": struct.Struct,
 }
 
 

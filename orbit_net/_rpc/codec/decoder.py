@@ -1,25 +1,29 @@
-"""Generates the Python source of a protobuf message's decoder: a loop with one branch per tag.
+"""Generates the Python source of a protobuf message's decoder: one pass in field order, then a loop over tags.
 
-The loop does not bounds-check each value; an overrun is detected when it ends. Invalid input raises an arbitrary
+The code does not bounds-check each value; an overrun is detected at its end. Invalid input raises an arbitrary
 exception, and ``explain`` then finds the cause.
 """
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from betterproto2 import Message
 
-from orbit_net._rpc.codec.fields import FIXED, VARINT, is_compilable
+from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, is_compilable
 from orbit_net._rpc.codec.oneofs import assignment
 from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, Members, write
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._rpc.codec.fields import Field, Kind
+    from orbit_net._rpc.codec.fields import Field
     from orbit_net._rpc.codec.source import Source
+
+    Cases = dict[int, Callable[[], None]]
+    """For each tag, the function that writes the code that reads its value."""
 
 
 _LEAF: Final = 4
@@ -31,19 +35,19 @@ def write_decoder(
 ) -> None:
     """Add ``def decode(data, position, end, depth, state, message=None)``, which returns a message.
 
-    With ``message``, what is read is merged into it. ``state`` is a list: how many elements may still come, then the
+    With ``message``, what is read is merged into it. ``state`` is a list: the budget of elements, then the
     messages that :func:`~orbit_net._rpc.codec.runtime.finish` must see. ``counted`` says whether elements are counted.
     The decoder of a ``group`` also takes its end tag, ``last``, and returns the message and the position after it.
     """
     for field in fields:
         if field.key is not None:
-            _write_entry(source, field, field.key, counted=counted)
+            write_entry(source, field, field.key, counted=counted)
     with source.block(f"def decode(data, position, end, depth, state, message=None{', last=0' if group else ''}):"):
         with source.block("if not depth:"):
             source.line("raise Broken")
         with source.block("if message is None:"):
             if counted and len(fields) >= FIELDS_AN_ELEMENT:
-                source.line(f"state[0] -= {len(fields) // FIELDS_AN_ELEMENT}")
+                source.line(f"spend(state, {len(fields) // FIELDS_AN_ELEMENT})")
             source.line("message = new(Message)" if is_plain(cls) else "message = Message()")
             for field in fields:
                 source.line(f"{_local(field)} = {default_of(source, field)}")
@@ -55,10 +59,11 @@ def write_decoder(
                 source.line(f"{_local(field)} = message.{field.name}")
             source.line("unknown = pieces(message, state)")
         source.constant("Message", cls)
-        cases: dict[int, Callable[[], None]] = {}
+        cases: Cases = {}
         for field in fields:
             _add_cases(source, cases, field, fields, counted=counted)
-        _loop(source, cases, counted=counted, keep=True, group=group)
+        read_in_order(source, fields, cases, counted=counted)
+        read_rest(source, cases, lambda: _keep(source, "data[start:position]"), counted=counted, group=group)
         for field in fields:
             source.line(assignment(source, cls, field.name, _local(field)))
         with source.block("if unknown is None:"):
@@ -77,14 +82,26 @@ def is_plain(cls: type[Message]) -> bool:
     return is_compilable(cls) and cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
 
 
-def _loop(
-    source: Source, cases: dict[int, Callable[[], None]], *, counted: bool, keep: bool, group: bool = False
+def read_in_order(source: Source, fields: list[Field], cases: Cases, *, counted: bool = False) -> None:
+    """Read the fields with one-byte tags while they come by number, as encoders write them. That needs no search."""
+    peek = "tag = data[position] if position < end else 0"
+    source.line(peek)
+    for field in fields:
+        tag = field.tag(2 if field.packed or field.key else None)
+        if tag < 128:
+            with source.block(f"{'while' if field.repeated or field.key else 'if'} tag == {tag}:"):
+                _count(source, "position", counted=counted)
+                source.lines("start = position", "position += 1")
+                cases[tag]()
+                source.line(peek)
+
+
+def read_rest(
+    source: Source, cases: Cases, unknown: Callable[[], None], *, counted: bool = False, group: bool = False
 ) -> None:
+    """Read fields in any order, up to the end. ``unknown`` handles ``data[start:position]``, which has no case."""
     with source.block("while position < end:"):
-        if counted:
-            source.line("state[0] -= 1")
-            with source.block("if state[0] < 0:"):
-                source.line("raise TooMany(position)")
+        _count(source, "position", counted=counted)
         source.lines("start = position", "tag = data[position]", "position += 1")
         with source.block("if tag > 127:"):
             # One byte is enough for field numbers up to 15; only the others pay for a call.
@@ -92,36 +109,34 @@ def _loop(
         if group:
             with source.block("if tag == last and position <= end:"):
                 source.line("break")
-        _search(source, sorted(cases.items()), keep=keep)
+        _search(source, sorted(cases.items()), unknown)
     with source.block("else:" if group else "if position != end:"):
         source.line("raise Broken")
 
 
-def _search(source: Source, cases: list[tuple[int, Callable[[], None]]], *, keep: bool) -> None:
+def _count(source: Source, offset: str, *, counted: bool) -> None:
+    """Take the element at ``offset`` from the budget."""
+    if counted:
+        source.lines("for _ in state[0]: break", f"else: raise TooMany({offset})")
+
+
+def _search(source: Source, cases: list[tuple[int, Callable[[], None]]], unknown: Callable[[], None]) -> None:
     if len(cases) > _LEAF:
         middle = len(cases) // 2
         with source.block(f"if tag < {cases[middle][0]}:"):
-            _search(source, cases[:middle], keep=keep)
+            _search(source, cases[:middle], unknown)
         with source.block("else:"):
-            _search(source, cases[middle:], keep=keep)
+            _search(source, cases[middle:], unknown)
         return
     word = "if"
     for tag, write_case in cases:
         with source.block(f"{word} tag == {tag}:"):
             write_case()
         word = "elif"
-    if cases:
-        with source.block("else:"):
-            _unknown(source, keep=keep)
-    else:
-        _unknown(source, keep=keep)
-
-
-def _unknown(source: Source, *, keep: bool) -> None:
-    # A known number with another wire type comes here too: tags are compared whole.
-    source.line("position = skip(data, position, end, tag, depth, state)")
-    if keep:
-        _keep(source, "data[start:position]")
+    with source.block("else:") if cases else nullcontext():
+        # A known number with another wire type comes here too: tags are compared whole.
+        source.line("position = skip(data, position, end, tag, depth, state)")
+        unknown()
 
 
 def _keep(source: Source, data: str) -> None:
@@ -152,17 +167,13 @@ def _zero(source: Source, kind: Kind, label: str) -> str:
     return {"string": "''", "bytes": "b''", "double": "0.0", "float": "0.0"}.get(kind.type, "0")
 
 
-def _add_cases(
-    source: Source, cases: dict[int, Callable[[], None]], field: Field, fields: list[Field], *, counted: bool
-) -> None:
+def _add_cases(source: Source, cases: Cases, field: Field, fields: list[Field], *, counted: bool) -> None:
     kind, label, local = field.kind, str(field.number), _local(field)
     if field.key is not None:
 
         def entry() -> None:
-            _stop(source)
-            source.line(f"key, value = entry_{label}(data, position, stop, depth - 1, state)")
+            read_entry(source, field, counted=counted)
             # A key that comes again replaces the value, without a merge: the last one counts (protobuf, "Maps").
-            source.line("position = stop")
             if kind.closed:
                 _sort_out(source, kind, label, lambda: source.line(f"{local}[key] = value"))
             else:
@@ -172,7 +183,7 @@ def _add_cases(
     elif field.repeated:
 
         def one() -> None:
-            _read(source, kind, label, "None")
+            read_value(source, kind, label, "None", counted=counted)
             if kind.closed:
                 _sort_out(source, kind, label, lambda: source.line(f"{local}.append(value)"))
             else:
@@ -182,7 +193,7 @@ def _add_cases(
         if kind.packable:
             # Both forms are read whatever the proto says: a writer may have an older or newer one (protobuf, "Packed
             # Repeated Fields"). They may even alternate within one message, so each adds to the same list.
-            cases[field.tag(2)] = lambda: _read_packed(source, kind, label, local, counted=counted)
+            cases[field.tag(2)] = lambda: read_packed(source, kind, label, local, counted=counted)
     else:
 
         def take() -> None:
@@ -195,7 +206,7 @@ def _add_cases(
                     source.line(f"{_local(other)} = None")
 
         def single() -> None:
-            _read(source, kind, label, local, target="value" if kind.closed else local)
+            read_value(source, kind, label, local, target="value" if kind.closed else local, counted=counted)
             if kind.closed:
                 _sort_out(source, kind, label, take)
             else:
@@ -224,7 +235,9 @@ def _stop(source: Source) -> None:
         source.line("raise Broken")
 
 
-def _read(source: Source, kind: Kind, label: str, before: str, *, target: str = "value") -> None:
+def read_value(
+    source: Source, kind: Kind, label: str, before: str, *, target: str = "value", counted: bool = False
+) -> None:
     """Read one value into ``target``; ``before`` names what a message is merged into."""
     if kind.type in VARINT:
         _read_varint(source, kind, label, target)
@@ -241,9 +254,23 @@ def _read(source: Source, kind: Kind, label: str, before: str, *, target: str = 
             source.line(f"{target} = data[position:stop].decode({errors})")
         elif kind.type == "bytes":
             source.line(f"{target} = data[position:stop]")
+        elif kind.native == "timestamp":
+            _read_timestamp(source, kind, label, before, target, counted=counted)
         else:
             _read_message(source, kind, label, before, target)
         source.line("position = stop")
+
+
+def _read_timestamp(source: Source, kind: Kind, label: str, before: str, target: str, *, counted: bool) -> None:
+    """Read a Timestamp; the usual form needs no message."""
+    usual = f"{before} is None and size > 5 and depth > 1 and ({target} := usual_timestamp(data, position, stop))"
+    with source.block(f"if not ({usual}):"):
+        _read_message(source, kind, label, before, target)
+    if counted:
+        with source.block("else:"):
+            _count(source, "position", counted=True)
+            with source.block("if size > 6:"):
+                _count(source, "position + 6", counted=True)
 
 
 def _read_message(source: Source, kind: Kind, label: str, before: str, target: str) -> None:
@@ -273,17 +300,20 @@ _FOLD = {
     "bool": (),
     "enum": ("{0} &= 0xFFFFFFFF", "if {0} > 0x7FFFFFFF: {0} -= 0x100000000"),
 }
-"""What a varint of more than one byte needs to become a number of its type."""
+"""What a varint of more than two bytes needs to become a number of its type."""
 
 
 def _read_varint(source: Source, kind: Kind, label: str, target: str) -> None:
     source.lines(f"{target} = data[position]", "position += 1")
     with source.block(f"if {target} > 127:"):
-        source.line(f"{target}, position = varint(data, position - 1)")
-        # Only here: a number of one byte is in the range of every type. A negative int32 has ten bytes, since it was
-        # widened to 64 bits by its writer, and one that is too wide is cut as by a cast in C++.
-        for text in _FOLD[kind.type]:
-            source.line(text.format(target))
+        with source.block("if data[position] < 128:"):
+            source.lines(f"{target} += (data[position] - 1) * 128", "position += 1")
+        with source.block("else:"):
+            source.line(f"{target}, position = varint(data, position - 1)")
+            # Only here: a number of two bytes is in the range of every type. A negative int32 has ten bytes, since it
+            # was widened to 64 bits by its writer, and one that is too wide is cut as by a cast in C++.
+            for text in _FOLD[kind.type]:
+                source.line(text.format(target))
     if kind.type in ("sint32", "sint64"):
         source.line(f"{target} = {target} >> 1 ^ -({target} & 1)")
     elif kind.type == "bool":
@@ -302,14 +332,14 @@ _FOLD_MANY = {
 }
 
 
-def _read_packed(source: Source, kind: Kind, label: str, local: str, *, counted: bool) -> None:
+def read_packed(source: Source, kind: Kind, label: str, local: str, *, counted: bool) -> None:
     """Read the values of a packed field; numbers of one byte need no loop."""
     _stop(source)
     if kind.type in FIXED:
         letter, size = FIXED[kind.type]
         with source.block(f"if size % {size}:"):
             source.line("raise Broken")
-        source.line(f'{local}.extend(unpack_from(f"<{{size // {size}}}{letter}", data, position))')
+        source.line(f"{local}.extend(fixed({letter!r}, data[position:stop]))")
     else:
         # Bytes below 128 only, and each is a varint of its own: then the bytes are the list already, since iterating
         # over them gives numbers. Flags, small counts and most enums are such; isascii() asks at the speed of C.
@@ -342,12 +372,30 @@ def _read_packed(source: Source, kind: Kind, label: str, local: str, *, counted:
 
 def _count_packed(source: Source, kind: Kind) -> None:
     """Take the packed varints that Python looks at one by one from the budget: four numbers cost what a field does."""
-    source.line(f"state[0] -= count(values){'' if kind.type == 'enum' else ' >> 2'}")
-    with source.block("if state[0] < 0:"):
+    with source.block(f"if not spend(state, count(values){'' if kind.type == 'enum' else ' >> 2'}):"):
         source.line("raise TooMany(position)")
 
 
-def _write_entry(source: Source, field: Field, key: Kind, *, counted: bool) -> None:
+def read_entry(source: Source, field: Field, *, counted: bool = False) -> None:
+    """Read a map entry into ``key`` and ``value``."""
+    _stop(source)
+    general = f"key, value = entry_{field.number}(data, position, stop, depth - 1, state)"
+    if field.key == field.kind == Kind("string"):
+        # A short key and a short value in this order, as in labels, need no loop.
+        key = "3 < size < 128 and data[position] == 10 and (middle := position + (data[position + 1] + 4)) <= stop"
+        with source.block(f"if {key} and data[middle - 2] == 18 and data[middle - 1] == stop - middle and depth > 1:"):
+            _count(source, "position", counted=counted)
+            source.line("key = data[position + 2:middle - 2].decode()")
+            _count(source, "middle - 2", counted=counted)
+            source.line("value = data[middle:stop].decode()")
+        with source.block("else:"):
+            source.line(general)
+    else:
+        source.line(general)
+    source.line("position = stop")
+
+
+def write_entry(source: Source, field: Field, key: Kind, *, counted: bool) -> None:
     """Add the decoder of one map entry, a message of a key and a value that drops what else it has."""
     label = str(field.number)
     with source.block(f"def entry_{label}(data, position, end, depth, state):"):
@@ -356,12 +404,12 @@ def _write_entry(source: Source, field: Field, key: Kind, *, counted: bool) -> N
         # Either may be missing on the wire, and has its default then: an entry is a message like any other.
         source.line(f"key = {_zero(source, key, f'{label}_key')}")
         source.line("value = None" if field.kind.type == "message" else f"value = {_zero(source, field.kind, label)}")
-        cases: dict[int, Callable[[], None]] = {
+        cases: Cases = {
             # Field 1 is the key, field 2 the value (protobuf, "Maps").
-            8 | key.wire: lambda: _read(source, key, f"{label}_key", "None", target="key"),
-            16 | field.kind.wire: lambda: _read(source, field.kind, label, "value"),
+            8 | key.wire: lambda: read_value(source, key, f"{label}_key", "None", target="key"),
+            16 | field.kind.wire: lambda: read_value(source, field.kind, label, "value", counted=counted),
         }
-        _loop(source, cases, counted=counted, keep=False)
+        read_rest(source, cases, lambda: None, counted=counted)
         if field.kind.type == "message":
             with source.block("if value is None:"):
                 wrapped = ".to_wrapped()" if field.kind.wrapper else ""

@@ -94,6 +94,8 @@ def _value(source: Source, kind: Kind, label: str, tag: int) -> None:
             source.line("value = value << 1 if value >= 0 else ~(value << 1)")
         with source.block("if 0 <= value < 128:"):
             source.line(f"parts.append({source.constant(f'SHORT_{label}', lengths(tag))}[value])")
+        with source.block("elif type(value) is int and 0 < value < 16384:"):
+            source.line(f"parts += ({prefix}, FIRST[value & 127], BYTES[value >> 7])")
         with source.block("else:"):
             source.line(f"parts += ({prefix}, {_WRITERS[kind.type]}(value))")
     elif kind.type in FIXED:
@@ -107,7 +109,7 @@ def _value(source: Source, kind: Kind, label: str, tag: int) -> None:
         source.line("size = len(value)")
         table = source.constant(f"SHORT_{label}", lengths(tag))
         with source.block("if size < 128:"):
-            source.line(f"parts += ({table}[size], value)")
+            source.lines(f"parts.append({table}[size])", "parts.append(value)")
         with source.block("else:"):
             source.line(f"parts += ({prefix}, write(size), value)")
 
@@ -152,7 +154,7 @@ def _repeated(source: Source, field: Field) -> None:
                 _value(source, kind, label, field.tag())
             return
         if kind.type in FIXED:
-            source.line(f'value = pack(f"<{{len(value)}}{FIXED[kind.type][0]}", *value)')
+            source.line(f'value = Struct(f"<{{len(value)}}{FIXED[kind.type][0]}").pack(*value)')
         elif kind.type == "bool":
             source.line("value = b''.join([boolean(one) for one in value])")
         else:
@@ -185,7 +187,7 @@ def _map(source: Source, field: Field, key: Kind) -> None:
         # An entry is a message within its own length, so what writes its two values must not write to the message
         # itself: the name ``parts`` means the entry for as long.
         source.line("whole = parts")
-        with source.block("for value, item in entries(value):"):
+        with source.block("for value, item in value.items() if type(value) is dict else entries(value):"):
             source.line("parts = []")
             # Key and value are written also when they are defaults, as google's serializers do.
             _value(source, key, f"{label}_key", 8 | key.wire)

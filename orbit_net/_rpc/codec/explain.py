@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._rpc.codec.fields import FIXED, LARGEST_FLOAT, RANGES, VARINT, fields_of
-from orbit_net._rpc.codec.runtime import Broken, boolean, prefix, sequence, skip, varints, write
+from orbit_net._rpc.codec.runtime import Broken, boolean, budget, prefix, sequence, skip, varints, write
 from orbit_net._rpc.codec.times import LONGEST, InvalidTime
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class _Walk:
             raise _Fault(f"field {tag >> 3}: {what}", position, path)
         try:
             # The element budget cannot run out: an element takes at least one byte.
-            return skip(self._data, position, end, tag, depth, [len(self._data)])
+            return skip(self._data, position, end, tag, depth, [budget()])
         except (Broken, IndexError):
             raise _Fault(f"field {tag >> 3}: {self._shortage(position, end, tag)}", position, path) from None
 

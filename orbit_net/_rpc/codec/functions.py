@@ -9,7 +9,7 @@ from orbit_net._rpc.codec.compilation import counting_decoder_of, decoder_of, en
 from orbit_net._rpc.codec.explain import explain_bytes, explain_message
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError, SerializeError
 from orbit_net._rpc.codec.fields import is_compilable
-from orbit_net._rpc.codec.runtime import TooMany, finish
+from orbit_net._rpc.codec.runtime import TooMany, budget, finish
 from orbit_net.errors import DecodeError, EncodeError
 
 if TYPE_CHECKING:
@@ -35,6 +35,7 @@ def compiled_decoder(cls: Any, limit: int) -> Callable[[bytes], Any] | None:
     if not is_compilable(cls):
         return None
     fast = decoder_of(cls)
+    elements = int(min(limit, sys.maxsize))
     small = min(_SMALL, 2 * limit)  # a field takes two bytes at least
 
     def decode(data: bytes) -> Any:
@@ -42,7 +43,7 @@ def compiled_decoder(cls: Any, limit: int) -> Callable[[bytes], Any] | None:
             # A slice of a bytearray or memoryview is one again, and would be found in the fields of the message.
             data = bytes(data)
         size = len(data)
-        state = [limit]
+        state = [budget(elements)]
         try:
             if size <= small:
                 message = fast(data, 0, size, DEPTH, state)
@@ -70,7 +71,7 @@ def parse(cls: Any, data: bytes, into: Any = None) -> Any:
     """Return the message in ``data``, or merge it ``into`` one; for its own methods, with no limit on elements."""
     if data.__class__ is not bytes:
         data = bytes(memoryview(data))
-    decode, state = decoder_of(cls), [sys.maxsize]
+    decode, state = decoder_of(cls), [budget()]
     try:
         message = decode(data, 0, len(data), DEPTH, state, into)
     except Exception as error:

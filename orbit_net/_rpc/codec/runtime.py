@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import sys
+from array import array
 from collections.abc import Iterable, Mapping
-from functools import cache
+from datetime import UTC, datetime, timedelta
+from functools import cache, lru_cache, partial
+from itertools import islice, repeat
 from operator import index
+from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
 from betterproto2 import Enum
 
-from orbit_net._rpc.codec.times import duration_parts, duration_value, timestamp_parts, timestamp_value
+from orbit_net._rpc.codec.times import EPOCH, duration_parts, duration_value, timestamp_parts, timestamp_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,12 +22,14 @@ if TYPE_CHECKING:
 __all__ = [
     "BYTES",
     "FIELDS_AN_ELEMENT",
+    "FIRST",
     "ZIGZAG",
     "Broken",
     "Members",
     "Pieces",
     "TooMany",
     "boolean",
+    "budget",
     "count",
     "duration",
     "duration_parts",
@@ -30,6 +37,7 @@ __all__ = [
     "entries",
     "expect",
     "finish",
+    "fixed",
     "index",
     "lengths",
     "octets",
@@ -40,11 +48,13 @@ __all__ = [
     "signed32",
     "signed64",
     "skip",
+    "spend",
     "timestamp",
     "timestamp_parts",
     "timestamp_value",
     "unsigned32",
     "unsigned64",
+    "usual_timestamp",
     "varint",
     "varints",
     "write",
@@ -53,12 +63,21 @@ __all__ = [
 BYTES: Final = tuple(bytes((value,)) for value in range(128))
 """The varints of one byte."""
 
+FIRST: Final = tuple(bytes((value | 128,)) for value in range(128))
+"""The first byte of a longer varint, by its seven lowest bits."""
+
 ZIGZAG: Final = tuple(value >> 1 ^ -(value & 1) for value in range(128))
 """The signed numbers that varints of one byte stand for."""
 
 FIELDS_AN_ELEMENT: Final = 16
 """Decoding a message costs one extra element per this many declared fields, since each must be initialised."""
 
+budget: Final = partial(repeat, True)
+"""Return a budget of that many elements. It is an iterator, which counts faster than arithmetic does."""
+
+_FIVE: Final = Struct("5B").pack
+_SIX: Final = Struct("6B").unpack_from
+_SECOND: Final = timedelta(seconds=1)
 _MASK: Final = 2**64 - 1
 _CONTINUED: Final = bytes(range(128, 256))
 
@@ -101,6 +120,9 @@ def write(value: int) -> bytes:
         return (value << 1 & 0x7F00 | value & 127 | 128).to_bytes(2, "little")
     if value < 2_097_152:
         return (value << 2 & 0x7F0000 | value << 1 & 0x7F00 | value & 127 | 0x8080).to_bytes(3, "little")
+    if 0x10000000 <= value < 0x800000000:  # the seconds of a Timestamp, and most nanos
+        low = value & 0xFFFFFFF
+        return _FIVE(low & 127 | 128, low >> 7 & 127 | 128, low >> 14 & 127 | 128, low >> 21 | 128, value >> 28)
     out = bytearray()
     while value > 127:
         out.append(value & 127 | 128)
@@ -109,6 +131,7 @@ def write(value: int) -> bytes:
     return bytes(out)
 
 
+@lru_cache(256)
 def lengths(tag: int) -> tuple[bytes, ...]:
     """Return a table of ``tag`` with each number of one byte: what precedes a short value, or a short varint."""
     prefix = write(tag)
@@ -178,6 +201,9 @@ def octets(value: Any) -> bytes:
 
 def timestamp(value: Any) -> bytes:
     """Return a datetime that knows its time zone as the bytes of a Timestamp."""
+    if type(value) is datetime and value.tzinfo is UTC and (since := value - EPOCH).days > 0:
+        data = b"\x08" + write(since.days * 86400 + since.seconds)
+        return data + b"\x10" + write(since.microseconds * 1000) if since.microseconds else data
     return _seconds_and_nanos(*timestamp_parts(value))
 
 
@@ -245,6 +271,23 @@ def prefix(data: bytes, position: int) -> tuple[int, int]:
     return value, after
 
 
+def usual_timestamp(data: bytes, position: int, end: int) -> Any:
+    """Return the value of a Timestamp of at least six bytes, or None if it needs the general decoder.
+
+    The usual form has seconds of five bytes (the years 1978 to 3058), then perhaps nanos, and nothing else.
+    """
+    tag, a, b, c, d, e = _SIX(data, position)
+    if tag != 8 or a < 128 or b < 128 or c < 128 or d < 128 or e > 127:
+        return None
+    seconds = a + 128 * (b + 128 * (c + 128 * d)) - 0x10204080 + e * 0x10000000  # without the continuation bits
+    if end - position == 6:
+        return EPOCH + _SECOND * seconds
+    if data[position + 6] != 16:
+        return None
+    nanos, position = varint(data, position + 7)
+    return timestamp_value(seconds, nanos) if position == end and nanos <= 0x7FFFFFFF else None
+
+
 def varints(data: bytes) -> list[int]:
     """Return the varints that ``data`` is made of."""
     values: list[int] = []
@@ -267,10 +310,23 @@ def varints(data: bytes) -> list[int]:
     return values
 
 
+def fixed(letter: str, data: bytes) -> Iterable[Any]:
+    """Return the fixed-width numbers that ``data`` is made of; ``letter`` is their type in :mod:`struct`."""
+    values = array(letter, data)
+    if sys.byteorder == "big":
+        values.byteswap()
+    return values
+
+
 def count(values: bytes) -> int:
     """Return how many varints ``values`` are."""
     # Only the last byte of a varint is below 128: without the others, one byte is left of each.
     return len(values.translate(None, _CONTINUED))
+
+
+def spend(state: list[Any], elements: int) -> bool:
+    """Take ``elements`` from the budget, and return whether it had as many."""
+    return not elements or next(islice(state[0], elements - 1, None), False)
 
 
 def skip(data: bytes, position: int, end: int, tag: int, depth: int, state: list[Any]) -> int:
@@ -301,8 +357,7 @@ def _skip_group(data: bytes, position: int, end: int, tag: int, depth: int, stat
     if depth <= 0:
         raise Broken
     while position < end:
-        state[0] -= 1
-        if state[0] < 0:
+        if not next(state[0], False):
             raise TooMany(position)
         inner, position = prefix(data, position)
         # SGROUP is wire type 3 and EGROUP 4, behind the same field number: any other end

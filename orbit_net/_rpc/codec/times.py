@@ -17,7 +17,7 @@ LONGEST: Final = 315_576_000_000
 _FIRST: Final = -62_135_596_800
 _LAST: Final = 253_402_300_799
 _BILLION: Final = 1_000_000_000
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class NanoDatetime(datetime):
@@ -123,7 +123,7 @@ def timestamp_value(seconds: int, nanos: int) -> Any:
     """Return the datetime of a Timestamp, or an :class:`InvalidTime`."""
     if not (_FIRST <= seconds <= _LAST and 0 <= nanos < _BILLION):
         return InvalidTime("Timestamp", seconds, nanos)
-    plain = _EPOCH + timedelta(0, seconds, nanos // 1000)
+    plain = EPOCH + timedelta(0, seconds, nanos // 1000)
     return _nano_datetime(plain, nanos % 1000) if nanos % 1000 else plain
 
 
@@ -152,7 +152,7 @@ def timestamp_parts(value: Any) -> tuple[int, int]:
         value = _rebuilt(datetime, value)
     if value.tzinfo is None:
         raise ValueError("datetime must be timezone aware")
-    since = value - _EPOCH
+    since = value - EPOCH
     return since.days * 86400 + since.seconds, since.microseconds * 1000 + nanosecond
 
 
