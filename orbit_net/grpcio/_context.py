@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._rpc.codec.codec import run_serializer
 from orbit_net._rpc.server.threads import KEEP_OPEN, HandlerThread
 from orbit_net.errors import LocalProtocolError
 from orbit_net.grpcio._common import ENCODING_OF, STATUS_OF, decode, from_native, to_native
@@ -325,7 +326,7 @@ class ThreadContext(BaseContext, ServicerContext):
 
     def _deserialize(self, data: bytes, deserializer: Callable[[bytes], Any] | None) -> Any:
         try:
-            request = data if deserializer is None else deserializer(data)
+            request = data if deserializer is None else run_serializer(deserializer, data)
         except Exception:  # noqa: BLE001 - user code
             _log.exception("failed to deserialize a request of %s", self._call.method)
             request = None
@@ -336,7 +337,7 @@ class ThreadContext(BaseContext, ServicerContext):
 
     def _serialize(self, response: Any, serializer: Callable[[Any], bytes] | None) -> bytes:
         try:
-            data = response if serializer is None else serializer(response)
+            data = response if serializer is None else run_serializer(serializer, response)
         except Exception:  # noqa: BLE001 - user code
             data = None
             # A handler that has set an error status often returns None.

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._rpc.client.retry.attempt_timeout import DEADLINE_MESSAGE
+from orbit_net._rpc.codec.codec import run_serializer
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.client import RawPath, detached
 from orbit_net.errors import MetadataError, OrbitError, RpcError
@@ -94,7 +95,7 @@ class Method:
         if self._request_serializer is None and type(request) is bytes:
             return Payload(request)
         try:
-            data = request if self._request_serializer is None else self._request_serializer(request)
+            data = request if self._request_serializer is None else run_serializer(self._request_serializer, request)
         except Exception as error:  # from application code
             if is_from_signal_handler(error):
                 raise
@@ -111,7 +112,7 @@ class Method:
         if self._response_deserializer is None:
             return data
         try:
-            return self._response_deserializer(data)
+            return run_serializer(self._response_deserializer, data)
         except Exception as error:  # from application code
             if is_from_signal_handler(error):
                 raise

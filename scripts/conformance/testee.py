@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 import sys
+from collections.abc import Callable
 from importlib import import_module
 from typing import Any, BinaryIO
 
@@ -43,11 +44,11 @@ def answer(conformance: Any, types: dict[str, Any], data: bytes) -> Any:
         return response(serialize_error=str(error))
 
 
-def serve(conformance: Any, types: dict[str, Any], requests: BinaryIO, answers: BinaryIO) -> None:
+def serve(respond: Callable[[bytes], bytes], requests: BinaryIO, answers: BinaryIO) -> None:
     """Answer until the runner closes its end."""
     while head := requests.read(_LENGTH.size):
         [size] = _LENGTH.unpack(head)
-        data = bytes(answer(conformance, types, requests.read(size)))
+        data = respond(requests.read(size))
         answers.write(_LENGTH.pack(len(data)) + data)
         answers.flush()
 
@@ -58,7 +59,8 @@ def main(folder: str) -> None:
     for package in _PACKAGES:
         import_module(f"conformance_messages.protobuf_test_messages.{package}")
     types = import_module("conformance_messages.message_pool").default_message_pool.url_to_type
-    serve(import_module("conformance_messages.conformance"), types, sys.stdin.buffer, sys.stdout.buffer)
+    conformance = import_module("conformance_messages.conformance")
+    serve(lambda data: bytes(answer(conformance, types, data)), sys.stdin.buffer, sys.stdout.buffer)
 
 
 if __name__ == "__main__":

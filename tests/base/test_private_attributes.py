@@ -24,6 +24,7 @@ import pytest
 import orbit_net
 from orbit_net._rpc.http2.hpack import TableEntries
 from orbit_net.details import ErrorInfo
+from support.programs import output_of
 
 PROBES = {}
 """The probe of each attribute name."""
@@ -198,6 +199,15 @@ def test_betterproto2_streaming_stub_methods_take_the_route_first():
 
     for name in ("_unary_stream", "_stream_unary", "_stream_stream"):
         assert getattr(ServiceStub, name).__code__.co_varnames[:2] == ("self", "route")
+
+
+@relies_on("_concrete_class", "_is_map_entry", "_recursion_limit", "_InternalParse", "_Listener", "_OneofListener")
+@pytest.mark.once
+@pytest.mark.slow
+def test_pure_protobuf_passes_the_self_check_of_the_compiled_codec(monkeypatch):
+    """_rpc/codec/pb2_*.py: build and read messages through their private attributes."""
+    monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
+    assert output_of("from orbit_net._rpc.codec import pb2_check; print(pb2_check.matches_protobuf())") == ["True"]
 
 
 @relies_on("_sock")

@@ -20,7 +20,7 @@ from orbit_net.compiler import compile_protos, write
 from orbit_net.compiler.frontend import read_protos
 from orbit_net.compiler.inputs import find_inputs
 
-__all__ = ["Generated", "compare", "fill"]
+__all__ = ["Generated", "compare", "fill", "scalar"]
 
 _CODEC = Codec()
 _SPECIAL = {"google.protobuf.Timestamp", "google.protobuf.Duration"}
@@ -97,13 +97,13 @@ def fill(message: Any, chance: random.Random, depth: int = 3) -> Any:
             for _ in range(chance.randrange(3)):
                 fill(getattr(message, field.name).add(), chance, depth - 1)
         elif field.is_repeated:
-            getattr(message, field.name).extend(_scalar(field, chance) for _ in range(chance.randrange(4)))
+            getattr(message, field.name).extend(scalar(field, chance) for _ in range(chance.randrange(4)))
         elif is_message:
             nested = getattr(message, field.name)
             type(nested).SetInParent(nested)
             fill(nested, chance, depth - 1)
         else:
-            setattr(message, field.name, _scalar(field, chance))
+            setattr(message, field.name, scalar(field, chance))
     return message
 
 
@@ -111,12 +111,13 @@ def _fill_map(target: Any, entry: Any, chance: random.Random, depth: int) -> Non
     key, value = entry.fields_by_name["key"], entry.fields_by_name["value"]
     for _ in range(chance.randrange(3)):
         if value.message_type is not None:
-            fill(target[_scalar(key, chance)], chance, depth - 1)
+            fill(target[scalar(key, chance)], chance, depth - 1)
         else:
-            target[_scalar(key, chance)] = _scalar(value, chance)
+            target[scalar(key, chance)] = scalar(value, chance)
 
 
-def _scalar(field: Any, chance: random.Random) -> Any:
+def scalar(field: Any, chance: random.Random) -> Any:
+    """Return a value for one of google.protobuf's fields."""
     match field.cpp_type:
         case FieldDescriptor.CPPTYPE_STRING if field.type == FieldDescriptor.TYPE_BYTES:
             return chance.choice([b"", b"\x00\xff", b"b" * 200])

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import sys
+from functools import cache
+from importlib import import_module
+from operator import call
+from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.public import set_module
@@ -47,12 +51,14 @@ class MessageCodec:
     """
 
     __content_subtype__ = "proto"
+    _run_serializer: Callable[..., Any] = staticmethod(lambda function, *arguments: function(*arguments))
 
     def encode(self, message: Any, message_type: Any) -> bytes:
         """Return the bytes of ``message``, which must be an instance of ``message_type``."""
         _check_type(message, message_type)
         try:
-            data: bytes = (getattr(message, "SerializeToString", None) or _method(message, "to_binary"))()
+            method = getattr(message, "SerializeToString", None) or _method(message, "to_binary")
+            data: bytes = self._run_serializer(method)
         except Exception as error:
             raise EncodeError(f"{type(message).__name__} cannot be encoded: {error}") from error
         return data
@@ -60,9 +66,30 @@ class MessageCodec:
     def decode(self, data: bytes, message_type: Any) -> Any:
         """Return a new ``message_type`` read from ``data``."""
         try:
-            return (getattr(message_type, "FromString", None) or _method(message_type, "from_binary"))(data)
+            method = getattr(message_type, "FromString", None) or _method(message_type, "from_binary")
+            return self._run_serializer(method, data)
         except Exception as error:
             raise DecodeError(f"{len(data)} bytes are not a valid {message_type.__name__}: {error}") from error
+
+
+def run_serializer(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Return ``function(*arguments)``, from compiled code if it is a (de)serializer of pure-Python google.protobuf."""
+    if type(function) in (FunctionType, MethodType) and "google.protobuf.internal.python_message" in sys.modules:
+        return _dispatcher()(function, *arguments)
+    return function(*arguments)
+
+
+@cache
+def _dispatcher() -> Callable[..., Any]:
+    if import_module("google.protobuf.internal.api_implementation").Type() != "python":
+        return call
+    from orbit_net._rpc.codec.pb2_dispatch import dispatch  # noqa: PLC0415 - only for pure-Python protobuf
+
+    return dispatch
+
+
+class _AcceleratedCodec(MessageCodec):
+    _run_serializer = staticmethod(run_serializer)
 
 
 @set_module("orbit_net.codec")
@@ -71,7 +98,8 @@ class Codec:
 
     A class is compiled on first use, which takes a few milliseconds. Messages from ``orbit-net gen`` use the same
     functions for ``bytes(message)`` and ``parse``. Where betterproto2 departs from the protobuf specification, the
-    codec follows the specification.
+    codec follows the specification. Classes of google.protobuf in its pure-Python mode are compiled too, and behave
+    as with their own methods.
 
     A value that does not fit its field, a missing required field or a second oneof member raises :class:`EncodeError`
     with the field's path. A message of another class raises :class:`MessageTypeError`. Invalid input raises
@@ -99,7 +127,7 @@ class Codec:
         self._usual_elements = _ELEMENTS
         self._encoders: dict[Any, Callable[[Any], bytes]] = {}
         self._decoders: dict[Any, Callable[..., Any]] = {}
-        self._others = MessageCodec()
+        self._others = _AcceleratedCodec()
         _functions()  # import now, not during the first call
 
     @property

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._rpc.codec import runtime
@@ -63,7 +64,7 @@ def _make_encoder(cls: type[Message], _: None) -> Encode:
     encode = compile_function(cls, _encoder_source(fields), "encode")
     for field in fields:
         if field.kind.type == "message":
-            _bind_later(encode, f"encode_{field.number}", field.kind.cls, _make_encoder, None)
+            bind_later(encode, f"encode_{field.number}", partial(encoder_of, field.kind.cls))
     return encode
 
 
@@ -72,9 +73,8 @@ def _make_decoder(cls: type[Message], options: tuple[bool, bool]) -> Decode:
     decode = compile_function(cls, _decoder_source(cls, fields, counted=counted, group=group), "decode")
     for field in fields:
         if field.kind.type == "message":
-            _bind_later(
-                decode, f"decode_{field.number}", field.kind.cls, _make_decoder, (counted, field.kind.delimited)
-            )
+            inner = partial(variant_of, field.kind.cls, _make_decoder, (counted, field.kind.delimited))
+            bind_later(decode, f"decode_{field.number}", inner)
     return decode
 
 
@@ -98,14 +98,14 @@ def _decoder_source(cls: type[Message], fields: list[Field], *, counted: bool = 
 
 def compile_function(cls: type[Message], source: Source, name: str) -> Callable[..., Any]:
     """Return the function ``name`` that ``source`` defines for ``cls``."""
-    # One for each function: _bind_later replaces names in it, and labels are the field numbers of this class.
+    # One for each function: bind_later replaces names in it, and labels are the field numbers of this class.
     namespace: dict[str, Any] = {**_RUNTIME, **source.constants}
     exec(compile(str(source), f"<{name} {cls.__module__}.{cls.__qualname__}>", "exec"), namespace)
     function: Callable[..., Any] = namespace[name]
     return function
 
 
-def _bind_later(caller: Any, name: str, cls: Any, make: Callable[..., Any], options: Hashable) -> None:
+def bind_later(caller: Any, name: str, make: Callable[[], Callable[..., Any]]) -> None:
     """Give ``caller`` a global ``name`` that compiles the nested class when it is first called, and takes its place.
 
     So a message class costs nothing until a message of it comes, and classes may contain each other.
@@ -113,7 +113,7 @@ def _bind_later(caller: Any, name: str, cls: Any, make: Callable[..., Any], opti
     namespace = caller.__globals__
 
     def first(*arguments: Any) -> Any:
-        function = namespace[name] = variant_of(cls, make, options)
+        function = namespace[name] = make()
         return function(*arguments)
 
     namespace[name] = first

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from struct import Struct
-from typing import TYPE_CHECKING, Final
-
-from betterproto2 import Message
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, is_compilable
 from orbit_net._rpc.codec.oneofs import assignment
@@ -30,9 +28,7 @@ _LEAF: Final = 4
 """The number of tags compared sequentially; more are dispatched by binary search."""
 
 
-def write_decoder(
-    source: Source, fields: list[Field], cls: type[Message], *, counted: bool, group: bool = False
-) -> None:
+def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: bool, group: bool = False) -> None:
     """Add ``def decode(data, position, end, depth, state, message=None)``, which returns a message.
 
     With ``message``, what is read is merged into it. ``state`` is a list: the budget of elements, then the
@@ -77,8 +73,10 @@ def write_decoder(
         source.line("return message, position" if group else "return message")
 
 
-def is_plain(cls: type[Message]) -> bool:
+def is_plain(cls: Any) -> bool:
     """Return whether instances can be created without calling the class, because it has no construction hooks."""
+    from betterproto2 import Message  # noqa: PLC0415 - slow to import, and not needed for _pb2 classes
+
     return is_compilable(cls) and cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
 
 

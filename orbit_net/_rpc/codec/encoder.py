@@ -37,9 +37,9 @@ def write_encoder(source: Source, fields: list[Field]) -> None:
         for field in fields:
             source.line(f"value = message.{field.name}")
             if field.key is not None:
-                _map(source, field, field.key)
+                write_map(source, field, field.key)
             elif field.repeated:
-                _repeated(source, field)
+                write_repeated(source, field)
             else:
                 _single(source, field, flags.get(field.group))
         # Fields of a newer schema must survive forwarding (protobuf, "Unknown Fields").
@@ -63,7 +63,7 @@ def _single(source: Source, field: Field, flag: str | None) -> None:
                 with source.block(f"if {flag}:"):
                     source.line("raise Broken")
                 source.line(f"{flag} = True")
-            _value(source, kind, label, field.tag())
+            write_value(source, kind, label, field.tag())
         if field.required:
             with source.block("else:"):
                 source.line("raise Broken")
@@ -76,10 +76,10 @@ def _single(source: Source, field: Field, flag: str | None) -> None:
         # Implicit presence: the default value is not written (protobuf, "Field Presence").
         default = {"string": 'value != ""', "bytes": 'value != b""'}
         with source.block(f"if {default.get(kind.type, 'value != 0')}:"):
-            _value(source, kind, label, field.tag())
+            write_value(source, kind, label, field.tag())
 
 
-def _value(source: Source, kind: Kind, label: str, tag: int) -> None:
+def write_value(source: Source, kind: Kind, label: str, tag: int) -> None:
     """Add the field with ``value``, whatever the value is."""
     prefix = repr(write(tag))
     if kind.type == "bool":
@@ -144,14 +144,15 @@ def _packer(source: Source, kind: Kind, label: str) -> str:
     return source.constant(f"pack_{label}", Struct("<" + FIXED[kind.type][0]).pack)
 
 
-def _repeated(source: Source, field: Field) -> None:
+def write_repeated(source: Source, field: Field) -> None:
+    """Add the repeated field whose elements are in ``value``."""
     kind, label = field.kind, str(field.number)
     with source.block("if type(value) is not list:"):
         source.line("value = sequence(value)")
     with source.block("if value:"):
         if not field.packed:
             with source.block("for value in value:"):
-                _value(source, kind, label, field.tag())
+                write_value(source, kind, label, field.tag())
             return
         if kind.type in FIXED:
             source.line(f'value = Struct(f"<{{len(value)}}{FIXED[kind.type][0]}").pack(*value)')
@@ -181,7 +182,8 @@ def _pack_varints(source: Source, kind: Kind, label: str) -> None:
     source.line("value = data")
 
 
-def _map(source: Source, field: Field, key: Kind) -> None:
+def write_map(source: Source, field: Field, key: Kind) -> None:
+    """Add the map field whose entries are in ``value``."""
     label = str(field.number)
     with source.block("if value:"):
         # An entry is a message within its own length, so what writes its two values must not write to the message
@@ -190,9 +192,9 @@ def _map(source: Source, field: Field, key: Kind) -> None:
         with source.block("for value, item in value.items() if type(value) is dict else entries(value):"):
             source.line("parts = []")
             # Key and value are written also when they are defaults, as google's serializers do.
-            _value(source, key, f"{label}_key", 8 | key.wire)
+            write_value(source, key, f"{label}_key", 8 | key.wire)
             source.line("value = item")
-            _value(source, field.kind, label, 16 | field.kind.wire)
+            write_value(source, field.kind, label, 16 | field.kind.wire)
             source.line('value = b"".join(parts)')
             source.line(f"whole += ({write(field.tag(2))!r}, write(len(value)), value)")
         source.line("parts = whole")

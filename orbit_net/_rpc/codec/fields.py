@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, get_args, get_type_hints
 
-from betterproto2 import FieldMetadata, Message
-
 if TYPE_CHECKING:
     from collections.abc import Collection
+
+    from betterproto2 import FieldMetadata
 
 
 VARINT: Final = frozenset({"int32", "int64", "uint32", "uint64", "sint32", "sint64", "bool", "enum"})
@@ -131,7 +131,9 @@ class Field:
 
 def is_compilable(cls: Any) -> bool:
     """Whether ``cls`` is a betterproto2 message class of dataclasses; those of pydantic validate by themselves."""
-    if not (isinstance(cls, type) and issubclass(cls, Message)):
+    import betterproto2  # noqa: PLC0415 - slow to import, and not needed for _pb2 classes
+
+    if not (isinstance(cls, type) and issubclass(cls, betterproto2.Message)):
         return False
     if hasattr(cls, "__pydantic_core_schema__") or "__dataclass_fields__" not in vars(cls):
         return False
@@ -158,7 +160,7 @@ def camel_case(name: str) -> str:
 
 
 def _field(declared: dataclasses.Field[Any], hint: Any, unpacked: Collection[int], extension: bool) -> Field:
-    meta, options = FieldMetadata.get(declared), declared.metadata.get(OPTIONS) or FieldOptions()
+    meta, options = declared.metadata["betterproto"], declared.metadata.get(OPTIONS) or FieldOptions()
     classes = get_args(hint) or (hint,)
     if meta.map_meta is None:
         key, kind = None, _kind(meta, classes[0], options)

@@ -12,8 +12,6 @@ from operator import index
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from betterproto2 import Enum
-
 from orbit_net._rpc.codec.times import EPOCH, duration_parts, duration_value, timestamp_parts, timestamp_value
 
 if TYPE_CHECKING:
@@ -94,13 +92,16 @@ class Members(dict[int, Any]):
     """The members of an enum by number; one that has no name is made when it is first seen, and not kept."""
 
     def __init__(self, enum: Any) -> None:
+        from betterproto2 import Enum  # noqa: PLC0415 - slow to import, and not needed for _pb2 classes
+
         super().__init__({int(member): member for member in enum})
         self._enum = enum
+        self._is_open = issubclass(enum, Enum)
 
     def __missing__(self, number: int) -> Any:
         enum = self._enum
         # What a call of the enum comes to in the end, for a fifth of its time.
-        made = enum._missing_(number) if issubclass(enum, Enum) else None
+        made = enum._missing_(number) if self._is_open else None
         # Not kept: a peer that sends ever new numbers would fill the table.
         return enum(number) if made is None else made
 

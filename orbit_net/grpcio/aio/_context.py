@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._rpc.codec.codec import run_serializer
 from orbit_net.grpcio._common import decode, to_native
 from orbit_net.grpcio._context import BaseContext, ThreadContext, _CallEndedError, printed, status_of
 from orbit_net.grpcio._cython.cygrpc import EOF, AbortError, InternalError, UsageError
@@ -40,7 +41,7 @@ def _checked(metadata: Any) -> tuple[Any, ...]:
 
 
 def _serialized(response: Any, serializer: Callable[[Any], bytes] | None) -> bytes:
-    data = response if serializer is None else serializer(response)
+    data = response if serializer is None else run_serializer(serializer, response)
     if isinstance(data, bytes):
         return data
     if data is None or isinstance(data, str):
@@ -100,7 +101,7 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
             raise ClosedError(error.message) from None
         if data is None:
             return EOF
-        return data if self._deserializer is None else self._deserializer(data)
+        return data if self._deserializer is None else run_serializer(self._deserializer, data)
 
     async def write(self, message: Any) -> None:
         """Send a response. Waits while the client is slow to read."""
@@ -211,7 +212,7 @@ class MigrationContext(ThreadContext):
         return unexpected(error, self._code, self._call.method)
 
     def _deserialize(self, data: bytes, deserializer: Callable[[bytes], Any] | None) -> Any:
-        return data if deserializer is None else deserializer(data)
+        return data if deserializer is None else run_serializer(deserializer, data)
 
     def _serialize(self, response: Any, serializer: Callable[[Any], bytes] | None) -> bytes:
         return _serialized(response, serializer)

@@ -1,5 +1,7 @@
 """The shortcuts for usual timestamps, map entries and varints give the results of the general code."""
 
+# ruff: noqa: RUF009 - the fields of messages are calls
+
 import math
 import random
 from dataclasses import dataclass
@@ -18,7 +20,7 @@ from support.everything.google.protobuf import Timestamp
 class Row(pb.Message):
     number: int = pb.field(1, "int64")
     at: datetime | None = pb.field(2, "message", optional=True, unwrap=lambda: Timestamp)
-    labels: dict[str, str] = pb.field(3, "map", map_meta=betterproto2.map_meta("string", "string"))  # noqa: RUF009
+    labels: dict[str, str] = pb.field(3, "map", map_meta=betterproto2.map_meta("string", "string"))
     ratio: float = pb.field(4, "double")
 
 
@@ -33,8 +35,8 @@ class GeneralRow(pb.Message):
     """The wire format of Row, in types that have no shortcut."""
 
     number: int = pb.field(1, "int64")
-    at: Timestamp | None = pb.field(2, "message", optional=True)  # noqa: RUF009
-    labels: list[Entry] = pb.field(3, "message", repeated=True)  # noqa: RUF009
+    at: Timestamp | None = pb.field(2, "message", optional=True)
+    labels: list[Entry] = pb.field(3, "message", repeated=True)
     ratio: float = pb.field(4, "double")
 
 

@@ -60,10 +60,10 @@ def test_conformance_testee_declares_an_empty_failure_set() -> None:
     assert _ask(kind="conformance.FailureSet") == {"protobuf_payload": b""}
 
 
-def test_conformance_testee_writes_length_prefixed_responses_until_eof(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(testee, "answer", lambda conformance, types, data: NodeIdProto(key=data.decode()))
+def test_conformance_testee_writes_length_prefixed_responses_until_eof() -> None:
     answers = io.BytesIO()
-    testee.serve(None, {}, io.BytesIO(LENGTH.pack(3) + b"one" + LENGTH.pack(3) + b"two"), answers)
+    requests = io.BytesIO(LENGTH.pack(3) + b"one" + LENGTH.pack(3) + b"two")
+    testee.serve(lambda data: bytes(NodeIdProto(key=data.decode())), requests, answers)
     assert answers.getvalue() == b"".join(LENGTH.pack(5) + b"\x0a\x03" + key for key in (b"one", b"two"))
 
 

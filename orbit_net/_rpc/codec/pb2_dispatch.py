@@ -1,0 +1,75 @@
+"""Recognises the serializers of pure-Python google.protobuf and of proto-plus, and runs compiled code in their place.
+
+The compiled code never reports an error. If it fails, the serializer runs after all and raises what it always does.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from types import FunctionType, MethodType
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._base.aio.user_errors import is_from_signal_handler
+from orbit_net._base.switches import pb2_codec_mode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import ModuleType
+
+WARM_UP: Final = 65_536
+"""The bytes that protobuf converts by itself first: for fewer, loading the compiler costs more than it saves."""
+
+_remaining = {"auto": WARM_UP, "always": 0, "off": float("inf")}[pb2_codec_mode()]
+
+
+def dispatch(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Return ``function(*arguments)``."""
+    if type(function) is MethodType:
+        arguments, function = (function.__self__, *arguments), function.__func__
+    if type(function) is FunctionType:
+        # Not by __module__ and __name__, which a user's wrapper may have copied.
+        module, code = function.__globals__.get("__name__"), function.__code__
+        if module == "google.protobuf.internal.python_message" and len(arguments) == 1:
+            if code.co_name == "SerializeToString":
+                return _convert(function, arguments[0], decoding=False)
+            if code.co_name == "FromString" and type(arguments[0]) is bytes:
+                return _convert(function, arguments[0], decoding=True)
+        elif module == "proto.message" and len(arguments) == 2:
+            # proto-plus has one line in each method. A version that does more uses other names.
+            cls, value = arguments
+            if code.co_names == ("pb", "SerializeToString"):
+                return dispatch(cls.pb(value, coerce=True).SerializeToString)
+            if code.co_names == ("wrap", "pb", "FromString"):
+                return cls.wrap(dispatch(cls.pb().FromString, value))
+    return function(*arguments)
+
+
+def _convert(function: Any, value: Any, *, decoding: bool) -> Any:
+    global _remaining
+    if decoding:
+        _remaining -= len(value)
+    if _remaining <= 0 and (compiled := load()):
+        try:
+            return (
+                compiled.parse(function.__closure__[0].cell_contents, value) if decoding else compiled.serialize(value)
+            )
+        except Exception as error:
+            if is_from_signal_handler(error):
+                raise
+    result = function(value)
+    if not decoding:
+        _remaining -= len(result)
+    return result
+
+
+@cache
+def load() -> ModuleType | None:
+    """Return the module with the compiled functions, or None if they do not match the installed protobuf."""
+    try:
+        from orbit_net._rpc.codec import pb2_check, pb2_functions  # noqa: PLC0415 - after the warm-up
+
+        return pb2_functions if pb2_check.matches_protobuf() else None
+    except Exception as error:
+        if is_from_signal_handler(error):
+            raise
+        return None
