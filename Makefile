@@ -43,7 +43,7 @@ NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 -
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
 
 .PHONY: help demo gen test lint types docs build clean test-all slow floods costs mutants wallets pure interop grpcio conformance \
-	connect-conformance web-clients web-channel chaos administer flaky stalls coverage bench profile release lock node-tools go-programs
+	connect-conformance web-clients web-channel chaos administer grpcio-pure flaky stalls coverage bench profile release lock node-tools go-programs
 
 help:
 	@sed -n -e 's/^## //p' -e 's/^\([a-z%-]*\):.*## /  \1	/p' Makefile | sed 's/%/NAME/' | expand -t 23
@@ -87,7 +87,8 @@ test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-progr
 	$(MAKE) -j2 $(SYNC) conformance sim-tx
 	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio python-3.12 python-3.13 \
 		python-pypy mutants sim-raft sim-actors pure $(call pick,,python-3.14 python-3.14t web-clients)
-	$(MAKE) web-channel costs connect-conformance wallets demo
+	$(MAKE) -j2 $(SYNC) web-channel grpcio-pure
+	$(MAKE) costs connect-conformance wallets demo
 	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
 
 slow: .venv/installed .venv-full/group-integrations node-tools go-programs ## run the slow tier, without interop and stress tests
@@ -133,6 +134,9 @@ interop: .venv-full/group-integrations node-tools ## test against other gRPC imp
 	@if $(MAKE) -s .tools/tonic/fetched 2> /dev/null; then $(MAKE) -s .tools/tonic/installed; \
 	else $(call without,tonic (needs cargo and its registry)); fi
 	$(BIN)/pytest $(PARALLEL) tests/interop --ignore=$(ADAPTER)
+
+grpcio-pure: ## run make grpcio with pure-Python protobuf behind our codec
+	PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python ORBIT_NET_PB2_CODEC=always $(MAKE) grpcio
 
 grpcio: .venv-full/installed .venv-sdks/installed ## test the grpcio adapter with grpcio's own tests, SDKs and real grpcio
 	$(BIN)/python scripts/grpcio_suite

@@ -74,7 +74,7 @@ def _check_pb2(runner: Runner, release: str, folder: str) -> bool:
         return False
     results = []
     for mode in ("off", "always"):
-        _, text = _run(runner, "pb2_testee.py", **pure, ORBIT_PB2_CODEC=mode)
+        _, text = _run(runner, "pb2_testee.py", **pure, ORBIT_NET_PB2_CODEC=mode)
         summary = re.search(r"[1-9]\d* successes.*", text)
         print(f"pure protobuf {release}, our codec {mode}: {summary[0] if summary else text}", flush=True)
         if not summary:

@@ -28,5 +28,5 @@ print(type(decoded) is Row and decoded == row)
 
 
 def test_proto_plus_serializers_are_compiled_unless_overridden():
-    pure = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python", "ORBIT_PB2_CODEC": "always"}
+    pure = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python", "ORBIT_NET_PB2_CODEC": "always"}
     assert subprocess.check_output([sys.executable, "-c", PROGRAM], env=os.environ | pure, text=True) == "True\n"

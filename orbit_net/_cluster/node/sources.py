@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._base.switches import SWITCHES
 from orbit_net._base.validation import shown
 from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
@@ -27,6 +28,7 @@ PROGRAM: Final = "the program"
 DEFAULT: Final = "default"
 
 _VARIABLES: Final = {key.variable: key for key in KEYS.values()}
+_NOT_KEYS: Final = (FILE_VARIABLE, *SWITCHES)
 _OF_KUBERNETES: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)$")
 """The service discovery variables that Kubernetes sets for a service named ``orbit-net``, which are ignored."""
 _POSITION: Final = re.compile(r" \(at line (\d+), column \d+\)$")
@@ -161,7 +163,7 @@ def _of_environment(environment: Mapping[str, str]) -> Iterator[_Assignment]:
             except InvalidVariable as error:
                 value = error
             yield _Assignment(key.name, value, f"${variable}")
-        elif variable.startswith(PREFIX) and variable != FILE_VARIABLE and not _OF_KUBERNETES.search(variable):
+        elif variable.startswith(PREFIX) and variable not in _NOT_KEYS and not _OF_KUBERNETES.search(variable):
             yield _Assignment(variable, text, f"${variable}")
 
 

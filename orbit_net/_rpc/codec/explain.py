@@ -79,7 +79,6 @@ class _Walk:
             what = "an end-group tag without a start" if tag & 7 == 4 else f"wire type {tag & 7} does not exist"
             raise _Fault(f"field {tag >> 3}: {what}", position, path)
         try:
-            # The element budget cannot run out: an element takes at least one byte.
             return skip(self._data, position, end, tag, depth, [budget()])
         except (Broken, IndexError):
             raise _Fault(f"field {tag >> 3}: {self._shortage(position, end, tag)}", position, path) from None

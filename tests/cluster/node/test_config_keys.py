@@ -124,6 +124,11 @@ def test_config_section_that_is_not_a_table_is_rejected(tmp_path):
         assert re.search(f"/node.toml:1: {section} is 5.*table", lines[-1])
 
 
+def test_variables_of_the_grpc_runtime_are_ignored_by_the_config_loader():
+    switches = {"ORBIT_NET_PROTOCOL": "connect", "ORBIT_NET_PB2_CODEC": "off"}
+    assert NodeConfig.load(environment={**switches, "ORBIT_NET_NODE_NAME": "a"}).node.name == "a"
+
+
 def test_kubernetes_service_variables_are_ignored_by_the_config_loader():
     service = {
         "ORBIT_NET_SERVICE_HOST": "10.0.0.1",

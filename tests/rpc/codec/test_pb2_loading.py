@@ -32,11 +32,11 @@ assert "betterproto2" not in sys.modules
 )
 def test_compiler_is_loaded_only_for_pure_protobuf_and_as_the_mode_specifies(monkeypatch, implementation, mode, loaded):
     monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", implementation)
-    monkeypatch.setenv("ORBIT_PB2_CODEC", mode)
+    monkeypatch.setenv("ORBIT_NET_PB2_CODEC", mode)
     assert output_of(PROGRAM) == loaded
 
 
 def test_unknown_mode_is_rejected(monkeypatch):
-    monkeypatch.setenv("ORBIT_PB2_CODEC", "of")
-    with pytest.raises(ConfigurationError, match="ORBIT_PB2_CODEC"):
+    monkeypatch.setenv("ORBIT_NET_PB2_CODEC", "of")
+    with pytest.raises(ConfigurationError, match="ORBIT_NET_PB2_CODEC"):
         pb2_codec_mode()
