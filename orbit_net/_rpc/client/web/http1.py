@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import Field
 
 _MIN_AGE: Final = 30.0
-"""Seconds after which an empty pool ends, so that the next call resolves the server's name again."""
+"""Seconds after which a pool ends if it is empty or the server closes a connection. The name is then resolved again."""
 _CLOSE_TIMEOUT: Final = 1.0
 _MAX_INTERIM: Final = 100
 """1xx responses that may precede the final one."""
@@ -77,6 +77,9 @@ class Http1Pool(WebConnection):
         self._is_cancelled: Callable[[], int] = int
         self._idle: dict[_Socket, float] = {}
         """The unused connections and when each expires, the earliest first."""
+        self._spare: dict[_Socket, None] = {}
+        """The connection attempts whose calls have ended. They are used before a new one starts."""
+        self._created = self._now()
 
     def _obstacle(self, template: WebTemplate) -> str | None:
         if self._half_duplex or not (template.client_streaming and template.server_streaming):
@@ -85,6 +88,10 @@ class Http1Pool(WebConnection):
             "a bidirectional call needs HTTP/2, and this connection is HTTP/1.1; use WebProtocol with "
             "http_version='2', or with half_duplex=True if the call sends all its requests first"
         )
+
+    @property
+    def usable(self) -> bool:
+        return super().usable and not self.going_away
 
     @property
     def can_open(self) -> bool:
@@ -107,8 +114,15 @@ class Http1Pool(WebConnection):
 
     def release(self, stream: WebClientStream) -> None:
         super().release(stream)
-        if self.error is not None:
+        if not self.usable:
             self._changed.set()
+
+    def on_server_close(self) -> None:
+        """Drain as after GOAWAY, unless the pool is new. A busy channel would otherwise never leave its address."""
+        if self.usable and self._now() >= self._created + _MIN_AGE:
+            self.going_away = True
+            self._changed.set()
+            self._notify()
 
     def request(
         self, stream: WebClientStream, template: HeaderTemplate, extra: Sequence[Field], body: bytes | None
@@ -119,7 +133,7 @@ class Http1Pool(WebConnection):
         elif method != b"GET":
             fields.append((b"content-length", b"%d" % len(body)))
         head = b"%s %s HTTP/1.1\r\nhost: %s\r\n%s\r\n" % (method, target, host, field_lines([*fields, *extra]))
-        chosen = self._take_idle() or _Socket(self, None)
+        chosen = self._take_idle() or (self._spare.popitem()[0] if self._spare else _Socket(self, None))
         exchange = chosen.exchange = _Exchange(chosen, stream, is_sent=body is not None, is_safe=method == b"GET")
         chosen.send(head + body if body else head)
         return exchange
@@ -136,9 +150,14 @@ class Http1Pool(WebConnection):
         """Keep a connection for another request."""
         self._idle[idle] = self._now() + self._max_idle
 
-    def discard(self, closed: _Socket) -> None:
+    def add_spare(self, spare: _Socket) -> None:
+        """Keep a connection attempt for another request."""
+        self._spare[spare] = None
+
+    def discard(self, connection: _Socket) -> None:
         """Stop offering a connection."""
-        self._idle.pop(closed, None)
+        self._idle.pop(connection, None)
+        self._spare.pop(connection, None)
 
     async def connect(self) -> ByteStream | None:
         """Open another connection. On failure set ``error`` and return None."""
@@ -194,19 +213,33 @@ class _Socket:
         if exchange is not None and failure is not None:
             exchange.stream.fail(failure)
 
+    def cancel(self) -> None:
+        """Abandon the request. A connection attempt continues, or short deadlines would hide its outcome for ever."""
+        if self._transport is not None:
+            self.close()
+            return
+        self.exchange, self._out, self.queued = None, [], 0
+        self.changed.set()
+        self.pool.add_spare(self)
+
     async def _run(self) -> None:
         transport = self._transport
         try:
             with self._scope:
-                transport = transport or await self.pool.connect()
                 if transport is None:
-                    self.close(unsent(str(self.pool.error)))
-                    return
+                    transport = self._transport = await self.pool.connect()
+                    if transport is None:
+                        self.close(unsent(str(self.pool.error)))
+                        return
+                    if self.exchange is None:
+                        self.pool.discard(self)
+                        self.pool.add_idle(self)
                 self._raw = transport.extra(SocketAttribute.raw_socket, None)
                 self._send_now = getattr(transport, "send_now", None)
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._write, transport)
                     self.close(await self._read(transport))
+                    self.pool.on_server_close()
         finally:
             self.close(Failure(Status.UNAVAILABLE, "the connection was closed"))
             if transport is not None:
@@ -313,6 +346,8 @@ class _Exchange:
         else:
             connection.close()
         self.stream.on_end()
+        if not reusable:
+            connection.pool.on_server_close()
 
     def _invalid(self, error: h11.RemoteProtocolError) -> Failure:
         if error.error_status_hint == 431:
@@ -351,7 +386,7 @@ class _Exchange:
 
     def abort(self) -> None:
         if self._socket.exchange is self:
-            self._socket.close()
+            self._socket.cancel()
 
     release = abort
 

@@ -3,12 +3,14 @@
 import random
 import select
 import socket
+from contextlib import asynccontextmanager
 
 import anyio
 import h11
 import pytest
 from anyio.abc import SocketAttribute
 
+from orbit_net._rpc.client.web import http1
 from orbit_net._rpc.client.web.http1 import _head, _whole_response
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, Connectivity, WebProtocol
 from orbit_net.errors import RpcError
@@ -84,6 +86,64 @@ async def test_failed_reconnect_fails_a_call_unless_it_waits_for_ready():
         with pytest.raises(RpcError) as caught:
             await stub.unary(b"3")
     assert (caught.value.status, server.bodies) == (Status.UNAVAILABLE, [b"1", b"2"])
+
+
+@asynccontextmanager
+async def abandoned_attempt(error=None):
+    """Let five calls time out while the second connection attempt waits for the yielded event."""
+
+    async def dial(address):
+        dials.append(address)
+        if len(dials) > 1:
+            await proceed.wait()
+            if error is not None:
+                raise error
+        return await anyio.connect_tcp(address.host, address.port)
+
+    dials, proceed = [], anyio.Event()
+    async with scripted(response(connection="close")) as server, channel_to(server, dial=dial) as channel:
+        await EchoStub(channel).unary(b"first")
+        for _ in range(5):
+            with pytest.raises(RpcError):
+                await EchoStub(channel).unary(b"late", timeout=0.005)
+        yield server, channel, proceed
+    assert len(dials) == 2
+
+
+@pytest.mark.parametrize("connected", [False, True])
+async def test_connection_attempt_outlives_its_call_and_serves_the_next(connected):
+    async with abandoned_attempt() as (server, channel, proceed):
+        proceed.set()
+        if connected:
+            await until(lambda: channel.subchannel.connection._idle)
+        await EchoStub(channel).unary(b"next")
+    assert server.bodies == [b"first", b"next"]
+
+
+async def test_unreachable_server_stops_being_ready_although_each_call_times_out_first():
+    async with abandoned_attempt(TimeoutError()) as (_, channel, proceed):
+        proceed.set()
+        await until(lambda: channel.state is Connectivity.IDLE)
+
+
+@pytest.mark.parametrize("announced", ["close", None])
+async def test_old_pool_drains_when_the_server_closes_a_connection(monkeypatch, announced):
+    answers = response(b"ab")[:-1], response(connection="close"), response(connection=announced)
+    async with scripted(*answers) as server, channel_to(server) as channel, anyio.create_task_group() as tasks:
+        stub = EchoStub(channel)
+        tasks.start_soon(stub.unary, b"slow")
+        await until(lambda: server.heads)
+        pool = channel.subchannel.connection
+        await stub.unary(b"")
+        assert channel.subchannel.connection is pool
+        monkeypatch.setattr(http1, "_MIN_AGE", 0)
+        await stub.unary(b"")
+        if not announced:
+            await server.streams[-1].send_eof()
+        await until(lambda: channel.state is Connectivity.IDLE)
+        assert not channel.subchannel.rested  # so a balancer resolves again
+        await server.streams[0].send(b"b")
+        await until(lambda: server.closed == 3 and not channel.subchannel.lives)
 
 
 async def test_early_response_ends_an_endless_upload():
