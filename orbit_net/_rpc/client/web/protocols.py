@@ -5,6 +5,7 @@ Sources: gRPC's PROTOCOL-WEB, and the Connect protocol reference.
 
 from __future__ import annotations
 
+import zlib
 from abc import abstractmethod
 from base64 import urlsafe_b64encode
 from contextlib import suppress
@@ -19,7 +20,7 @@ from orbit_net._rpc.http2.compression import accept_header, decompress, stored
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, encode_binary, encode_message
-from orbit_net._rpc.http2.non_grpc_body import ENOUGH, describe_page, media_type
+from orbit_net._rpc.http2.non_grpc_body import ENOUGH, describe_page, is_grpc, media_type
 from orbit_net._rpc.web_format import CONNECT_CODES, END_OF_STREAM, TRAILERS, metadata_fields, trailing_metadata
 from orbit_net.status import Status, status_from_http
 
@@ -84,7 +85,9 @@ class Adapter(WebClientStream):
         text = f"expected a {self.name} response, but got HTTP status {http_status.decode()} with {shown}"
         other_codec = http_status == b"200" and kind.startswith(self.type_prefix.rstrip(b"+"))
         status = Status.INTERNAL if other_codec else status_from_http(http_status)
-        return MessageError(status, text + describe_page(head, bytes(self._body)))
+        if is_grpc(kind):
+            return MessageError(status, f"{text}: the server may have only native gRPC")
+        return MessageError(status, text + describe_page(*_inflated(head, bytes(self._body))))
 
     def _explained(self, error: MessageError) -> MessageError:
         configured = self._template.settings.max_receive_message
@@ -95,6 +98,15 @@ class Adapter(WebClientStream):
         settings = self._template.settings
         limit = _STATUS_SLACK * settings.max_header_list
         return decompress(data, self._initial.encoding, settings.accept_compression, limit)
+
+
+def _inflated(head: HeaderBlock, body: bytes) -> tuple[HeaderBlock, bytes]:
+    """Return the start of a page without its content-encoding, if that is gzip or deflate."""
+    if head.get(b"content-encoding"):
+        with suppress(zlib.error):
+            body = zlib.decompressobj(zlib.MAX_WBITS | 32).decompress(body, ENOUGH)
+            head = HeaderBlock([*head.pseudo.items(), *metadata_fields(head.fields)], 0)
+    return head, body
 
 
 class _Envelopes(Deframer):
@@ -200,8 +212,9 @@ class GrpcWebClient(_Enveloped):
 
     def _read_end(self) -> list[Field]:
         status = self._head.get(b"grpc-status")
-        # A foreign response is never OK, whatever its grpc-status.
-        if status is not None and (status != b"0" if self._foreign else not self._has_body):
+        # A foreign response is never OK, whatever its grpc-status. Traefik adds empty trailers to a status in the head.
+        is_empty = not self._has_body or (self.headers is None and self._envelopes.found == [b""])
+        if status is not None and (status != b"0" if self._foreign else is_empty):
             # Some proxies put both kinds of metadata there, so the head counts as headers and as trailers.
             self._set_initial(trailing_metadata(self._head.fields))
             return metadata_fields(self._head.fields)

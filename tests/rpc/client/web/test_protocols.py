@@ -46,6 +46,13 @@ FOREIGN = {
         "Bad Gateway",
     ),
     "login page": (response(b"<title>Sign in</title>", "text/html"), "UNKNOWN", "Sign in"),
+    "compressed page": (
+        response(gzip.compress(b"<title>Sign in</title>" + bytes(99_999)), "text/html", content_encoding="gzip"),
+        "UNKNOWN",
+        "Sign in",
+    ),
+    "unreadable page": (response(b"secret", "text/html", 503, content_encoding="br"), "UNAVAILABLE", "503"),
+    "native server": (response(b"", "application/grpc", 415), "UNKNOWN", "native gRPC"),
     "wrong path": (response(b'{"detail": "no route"}', JSON, 404), "UNIMPLEMENTED", "no route"),
     "redirect": (response(status=302, location="https://a:secret@sso.test/in?t=secret"), "UNKNOWN", "//sso.test/in"),
     "no content": (response(b"", None, 204), "UNKNOWN", "204"),
@@ -89,6 +96,13 @@ BROKEN = {
 async def test_malformed_stream_never_ends_with_ok(kind, body, status):
     error = await error_for(response(body, kind), "grpc-web" if kind == WEB else "connect", streaming=True)
     assert error.status.name == status
+
+
+@pytest.mark.parametrize("streaming", [False, True])
+async def test_status_in_the_head_counts_if_only_empty_trailers_follow(streaming):
+    answer = response(envelope(b"", 0x80), WEB, grpc_status=5, grpc_message="gone")
+    error = await error_for(answer, "grpc-web", streaming=streaming)
+    assert (error.status, error.message) == (Status.NOT_FOUND, "gone")
 
 
 async def test_truncated_connect_reply_is_unavailable():
