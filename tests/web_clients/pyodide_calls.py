@@ -81,7 +81,16 @@ async def failures(url):
         return [await status_of(call) for call in calls]
 
 
+async def own_origin():
+    async with Channel("/api", protocol="connect") as channel:
+        try:
+            await services.GreeterStub(channel).say(Hello())
+        except RpcError as error:
+            return error.message
+
+
 async def main(url):
+    assert "HTTP status 501" in await own_origin()  # the page's file server has no POST
     found = []
     for protocol in ("grpc-web", "connect"):
         os.environ["ORBIT_NET_PROTOCOL"], target = protocol, url.removeprefix("http://")

@@ -6,6 +6,7 @@ import os
 import re
 import sys
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
@@ -23,6 +24,7 @@ from orbit_net._rpc.transport.proxy import ENVIRONMENT, PLAINTEXT_PROXIES, choos
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net._rpc.transport.socket import Peer
 from orbit_net._rpc.transport.tls import TlsConfig, tls_for
+from orbit_net._rpc.transport.tunnel import connect_through
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.proxy import Proxy
 
 _URL: Final = re.compile(r"(?is)(https?://[^/?#]*)([^?#]*)(.*)")
+_NO_SCHEME: Final = re.compile(r"(localhost|[\w-]+\.[\w.-]+|\[[\w:.]+\])(:\d+)?/")
 _ALPN: Final = {None: ("h2", "http/1.1"), "1.1": ("http/1.1",), "2": ("h2",)}
 
 
@@ -46,7 +49,7 @@ class WebEndpoint:
 
     Attributes:
         origin: The target without its path.
-        connector: Replaces the channel's if requests go to a forwarding proxy or to fetch.
+        connector: Replaces the channel's if requests go to a plaintext proxy or to fetch.
         proxy: Replaces the channel's.
     """
 
@@ -66,10 +69,13 @@ class WebEndpoint:
         if settings.authenticate is not None:
             raise ConfigurationError(f"{self.protocol.name} cannot authenticate connections; use call credentials")
         self.settings = settings
-        self.origin, self._prefix = _split(target)
+        self.uses_fetch = not own_route and sys.platform == "emscripten"
+        split_scheme(target)
+        if not own_route and (start := _NO_SCHEME.match(without_credentials(target))):
+            raise ConfigurationError(f"a target with a path must start with http:// or https://, not {start[0]!r}")
+        self.origin, self._prefix = _split(_absolute(target) if self.uses_fetch else target)
         self.alpn = _ALPN[self.protocol.http_version]
         self.secure = tls_for(self.origin, tls) is not None
-        self.uses_fetch = not own_route and sys.platform == "emscripten"
         self.connector: Connector | None = None
         self.proxy = proxy
         self._forwarder: Proxy | None = None
@@ -80,10 +86,24 @@ class WebEndpoint:
                 raise ConfigurationError(f"the target {target!r} is a Unix socket, which fetch cannot reach")
             self._peer, self.connector = Peer((address.host, address.port)), partial(connect, address)
         elif not (own_route or self.secure or self.protocol.http_version == "2"):
+            self._route_plaintext(proxy)
+
+    def _route_plaintext(self, proxy: str | None) -> None:
+        try:
+            parse_target(self.origin)
+        except ConfigurationError:  # its resolver gives the addresses, and only a tunnel can choose among them
+            self.proxy = None if proxy == ENVIRONMENT else proxy
+            return
+        chosen, self.proxy = choose_proxy(proxy, self.origin, os.environ, PLAINTEXT_PROXIES), None
+        if chosen is None:
+            return
+        settings = self.settings
+        if settings.authority is None:
             # Proxies often allow CONNECT only to port 443, and expect plaintext requests themselves (RFC 9112 §3.2.2).
-            chosen, self.proxy = choose_proxy(proxy, self.origin, os.environ, PLAINTEXT_PROXIES), None
-            if chosen is not None:
-                self._forwarder, self.connector = chosen[0], partial(_connect_to_proxy, chosen[0], settings)
+            self._forwarder, self.connector = chosen[0], partial(_connect_to_proxy, chosen[0], settings)
+        else:  # a forwarded request names one host, so it would go to the authority instead of the target
+            limit, probes = settings.connect_timeout / 2, settings.keepalive.tcp_time
+            self.connector = partial(connect_through, *chosen, timeout=limit, tcp_keepalive=probes)
 
     def method_table(self, *args: Any, **options: Any) -> WebMethodTable:
         """Return the channel's method table, for the arguments of a native one."""
@@ -101,9 +121,18 @@ class WebEndpoint:
         return Http1Pool(first, partial(_connect_http1, connector), self.protocol, self.settings)
 
 
+def _absolute(target: str) -> str:
+    """Put the origin of the page or worker before a target that is only a path."""
+    if not target.startswith("/") or target.startswith("//"):
+        return target
+    origin = getattr(getattr(import_module("js"), "location", None), "origin", "")
+    if not _URL.fullmatch(origin):
+        raise ConfigurationError("a target that is only a path needs a page with an http:// or https:// origin")
+    return origin + target
+
+
 def _split(target: str) -> tuple[str, str]:
     """Return a target's origin, and its path without a final slash."""
-    split_scheme(target)
     url = _URL.fullmatch(target)
     if url is None:
         return target, ""

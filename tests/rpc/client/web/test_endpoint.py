@@ -53,6 +53,24 @@ async def test_plaintext_request_goes_to_http_proxy_with_the_whole_url(monkeypat
     assert "proxy-authorization: Basic bWU6cHc=" in server.heads[0]
 
 
+@pytest.mark.parametrize(("scheme", "authority"), [("http://", "other.test"), ("static:", None)])
+async def test_plaintext_is_tunnelled_if_the_url_cannot_name_the_address(scheme, authority):
+    options = {"protocol": "connect", "codec": RawCodec(), "settings": ChannelSettings(authority=authority)}
+    async with (
+        scripted(b"HTTP/1.1 200 OK\r\n\r\n", response(b"a")) as server,
+        Channel(f"{scheme}127.0.0.1:1", proxy=server.url, **options) as channel,
+    ):
+        assert await EchoStub(channel).unary(b"") == b"a"
+    assert server.heads[0][0] == "CONNECT 127.0.0.1:1 HTTP/1.1"
+    assert server.heads[1][:2] == ["POST /test.Echo/Unary HTTP/1.1", f"host: {authority or '127.0.0.1:1'}"]
+
+
+@pytest.mark.parametrize("target", ["localhost:80/api", "a.test/api", "[::1]:80/api"])
+def test_path_without_a_scheme_is_rejected_with_the_remedy(target):
+    with pytest.raises(ConfigurationError, match="start with http://"):
+        Channel(target, protocol="connect")
+
+
 async def test_shared_credentials_negotiate_each_channels_http_version_through_a_tunnel(site):
     tls, found = Credentials.for_client(site.for_client()), []
     async with Server([Echo()], codec=RawCodec(), tls=site.for_server(), web=True) as server:
