@@ -16,7 +16,7 @@ from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
 from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig, WebProtocol
 from orbit_net.codec import Codec
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.net import split_scheme
 
 if TYPE_CHECKING:
@@ -118,7 +118,14 @@ async def connect(channel: Channel, *, status: int = 1) -> None:
     if state is not Connectivity.READY:
         errors = [subchannel.last_error for subchannel in channel.transport.subchannels]
         reason = next((str(error) for error in errors if error), f"no connection to {channel.target}")
+        if re.search("speaks HTTP/1, not|no application protocol", reason):
+            reason += "; over HTTP/1.1, try --protocol grpc-web or --protocol connect"
         raise CommandError(with_tls_hint(reason), status)
+
+
+def with_target_hint(text: str, error: RpcError) -> str:
+    """Extend the report of a missing service if its cause is an HTTP 404, which a wrong host or path also gives."""
+    return f"{text} (HTTP status 404: check the target too)" if "HTTP status 404" in (error.message or "") else text
 
 
 def with_tls_hint(reason: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._tools.cli.connection import WireCodec, connect, open_channel
+from orbit_net._tools.cli.connection import WireCodec, connect, open_channel, with_target_hint
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema.reflection import ReflectionSource
 from orbit_net.compiler.frontend.wire import delimited
@@ -35,7 +35,8 @@ async def with_reflected(inputs: Inputs, target: str, connection: ConnectionOpti
             services = [name for name in await source.services() if not name.startswith(_STANDARD)]
         except CommandError as error:
             if isinstance(error.__cause__, RpcError) and error.__cause__.status is Status.UNIMPLEMENTED:
-                raise CommandError(f"{target} does not support reflection: pass its .proto files instead") from error
+                text = f"{target} does not support reflection: pass its .proto files instead"
+                raise CommandError(with_target_hint(text, error.__cause__)) from error
             raise
         if not services:
             raise CommandError(f"{target} lists no services other than the standard ones of gRPC")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._tools.cli.application import COMMANDS
-from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
+from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel, with_target_hint
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import add_options, options_in
 from orbit_net.client import Stub
@@ -104,7 +104,7 @@ async def _watch(target: str, connection: ConnectionOptions, service: str, json:
 
 def _unanswered(error: RpcError, service: str) -> CommandError:
     if error.status is Status.UNIMPLEMENTED:
-        return CommandError(f"the server has no service {_SERVICE}", _NOT_ANSWERED)
+        return CommandError(with_target_hint(f"the server has no service {_SERVICE}", error), _NOT_ANSWERED)
     if error.status is Status.NOT_FOUND:
         return CommandError(f"the server has no health status for the service {service!r}", _NOT_ANSWERED)
     return CommandError(f"the health check failed: {error}", _NOT_ANSWERED)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._tools.cli.connection import with_target_hint
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net.errors import RpcError
 from orbit_net.proto.grpc.reflection import v1, v1alpha
@@ -60,6 +61,6 @@ class ReflectionSource:
                 raise
             if len(self._stubs) == 1:
                 text = "the server does not support reflection: pass --proto or --protoset"
-                raise CommandError(text) from error
+                raise CommandError(with_target_hint(text, error)) from error
         del self._stubs[0]
         return await self._answer(question)
