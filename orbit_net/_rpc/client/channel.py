@@ -55,10 +55,11 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
     from orbit_net._rpc.client.call_counters import CallStats, Watcher
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
-    from orbit_net._rpc.client.dialer import Connector, Route
+    from orbit_net._rpc.client.dialer import Route
     from orbit_net._rpc.client.resolver.resolution import Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.retry.budget import HedgingStats
+    from orbit_net._rpc.client.stream import Connector
     from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.client.web.endpoint import WebEndpoint
     from orbit_net._rpc.client.web.settings import WebProtocol

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
     from orbit_net._rpc.client.settings import ChannelSettings
-    from orbit_net._rpc.client.stream import ClientConnection
+    from orbit_net._rpc.client.stream import ClientConnection, Connector
     from orbit_net._rpc.client.web.endpoint import WebEndpoint
     from orbit_net._rpc.transport.address import Address
     from orbit_net._rpc.transport.credentials import Credentials
@@ -104,9 +104,6 @@ class _WebConnector:
     def __call__(self) -> Awaitable[ByteStream]:
         return self.connector()
 
-
-Connector: TypeAlias = "Callable[[], Awaitable[ByteStream]]"
-"""Opens the byte stream of a connection."""
 
 Route: TypeAlias = "tuple[str, Connector]"
 """The name of an address, and its connector."""

@@ -5,20 +5,24 @@ Native gRPC uses the HTTP/2 connection and stream themselves. The other protocol
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from orbit_net._rpc.http2 import HeaderBlock
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from anyio import TypedAttributeProvider
+    from anyio.abc import ByteStream
 
     from orbit_net._rpc.http2 import Counters, HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.stream import Failure, StreamMeter, StreamWatcher, Waiter
     from orbit_net.errors import OrbitError
+
+Connector: TypeAlias = "Callable[[], Awaitable[ByteStream]]"
+"""Opens the byte stream of a connection."""
 
 
 class AttemptStream(Protocol):

@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._rpc.client.dialer import Connector, Route
+    from orbit_net._rpc.client.dialer import Route
     from orbit_net._rpc.client.settings import ChannelSettings
-    from orbit_net._rpc.client.stream import ClientConnection
+    from orbit_net._rpc.client.stream import ClientConnection, Connector
     from orbit_net._rpc.client.transport import PendingCall
     from orbit_net.errors import OrbitError
 

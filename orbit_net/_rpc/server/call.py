@@ -294,7 +294,11 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             if stream.ended and len(stream.inbox) != 1:
                 text = f"{self.method} takes one message, and the request had {len(stream.inbox)}"
                 raise GRPCError(Status.UNIMPLEMENTED, text)
-        elif not self._headers_sent and self._context.settings.response_headers == "first-request":
+        elif (
+            not self._headers_sent
+            and self._context.settings.response_headers == "first-request"
+            and not self._head.defers_headers
+        ):
             await self._open_response(_ON_FIRST_READ)
         data = await stream.receive()
         if data is None:

@@ -53,6 +53,8 @@ class RequestHead:
     compression: str | None = None
     previous_attempts: int = 0
     rejection: Rejection | None = None
+    defers_headers: bool = False
+    """Whether reading a streamed request does not send the response headers."""
 
 
 def metadata_of(block: RequestHeaders) -> Metadata:
@@ -101,11 +103,11 @@ def read_request(
         block.encoding,
         accepts,
         settings.compression if settings.compression in accepts else None,
-        _count(block.get(b"grpc-previous-rpc-attempts")),
+        parse_count(block.get(b"grpc-previous-rpc-attempts")),
     )
 
 
-def _count(value: bytes | None) -> int:
+def parse_count(value: bytes | None) -> int:
     """Parse a small integer. Return 0 if it is missing or malformed, which must not fail the call."""
     return int(value) if value is not None and value.isdigit() and len(value) <= 9 else 0
 

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._rpc.client.dialer import Connector
     from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.stream import Connector
     from orbit_net._rpc.client.web.connection import WebConnection
     from orbit_net._rpc.transport.connection import Connection
     from orbit_net._rpc.transport.credentials import Credentials

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._rpc.client.dialer import Connector
     from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.stream import Connector
     from orbit_net._rpc.client.web.settings import WebProtocol
     from orbit_net._rpc.client.web.stream import WebClientStream, WebTemplate
     from orbit_net._rpc.http2 import HeaderTemplate

@@ -16,7 +16,7 @@ from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY
 from orbit_net._rpc.http2.metadata import check_binary
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net._rpc.server.call import ServerStream, reject
-from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found
+from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found, parse_count
 from orbit_net._rpc.server.web.bindings import matches
 from orbit_net._rpc.server.web.catalog import Catalog, typed
 from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, needs_preflight, preflight_fields
@@ -439,6 +439,11 @@ class Dispatcher:
         compression = limits.compression if limits.compression in accepts else None
         user_agent = None if agent is None else agent.decode("latin-1")
         head = RequestHead(path, handler, form.content_type, user_agent, encoding, accepts, compression)
+        head.previous_attempts = parse_count(request.get(b"grpc-previous-rpc-attempts"))
+        # Over HTTP/1.1, nginx stops forwarding a request once the response has begun.
+        head.defers_headers = (
+            not exchange.has_trailers and handler is not None and not handler.cardinality.server_streaming
+        )
         if message is None and request.path in self._handlers:  # otherwise add_service() may change the result
             request.plan = form, head, exchange.origin
         return ServerStream(context, stream, head)

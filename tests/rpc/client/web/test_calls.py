@@ -9,7 +9,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net.client import Channel, ChannelSettings, RoundRobin, WebProtocol
 from orbit_net.errors import RpcError
-from orbit_net.server import Server, ServerSettings
+from orbit_net.server import Server, ServerSettings, current_call
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
 from support.event_recorder import Witness
@@ -84,7 +84,7 @@ async def test_retry_policy_repeats_unary_and_streaming_calls_that_got_no_messag
 
         async def unary(self, request):
             self.attempts += 1
-            if self.attempts % 3:
+            if current_call().previous_attempts < 2:
                 raise GRPCError(Status.UNAVAILABLE)
             return request
 
@@ -195,3 +195,15 @@ async def test_request_that_has_not_started_moves_to_a_new_connection(protocol):
             await call.send_message(b"a")
             assert await call.recv_message() == b"a"
         assert stub.channel.subchannel.streams == 0
+
+
+async def test_http1_upload_gets_no_response_headers_while_it_is_read():
+    class Late(Echo):
+        async def sum(self, requests):
+            total = await super().sum(requests)
+            await current_call().send_initial_metadata(metadata={"total": total.decode()})
+            return total
+
+    async with calling("connect", Late()) as stub:
+        await (call := stub.sum([b"1", b"2"]))
+    assert call.initial_metadata["total"] == "3"
