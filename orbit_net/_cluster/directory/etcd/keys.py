@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from orbit_net._cluster.directory.node_record import decode_node, encode_node
@@ -34,7 +34,7 @@ from orbit_net.proto.etcdserverpb import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from orbit_net.model import Key
     from orbit_net.proto.mvccpb import KeyValue
@@ -144,31 +144,45 @@ def write_member(key: bytes, info: NodeInfo, lease: int, *, held: int) -> TxnReq
     return TxnRequest(compare=[compare], success=[put], failure=[_read(key)])
 
 
-def place(actor: bytes, node: bytes, member: Member) -> TxnRequest:
-    """Build a transaction that assigns an unowned actor to an unchanged node, or else reads both keys.
+class Assignment(NamedTuple):
+    """An actor's key with its new ``owner`` and ``lease``, and that owner's key with its expected ``revision``."""
 
-    Only one of any number of concurrent placements can succeed.
+    actor: bytes
+    owner: bytes
+    lease: int
+    node: bytes
+    revision: int
+
+
+def place(assignments: Sequence[Assignment]) -> TxnRequest:
+    """Build a transaction that assigns unowned actors to unchanged nodes, all or none. It otherwise reads their keys.
+
+    Only one of any number of concurrent placements of an actor can succeed.
     """
-    free = Compare(result=_EQUAL, target=CompareCompareTarget.CREATE, key=actor, create_revision=0)
-    there = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=node, mod_revision=member.revision)
-    put = RequestOp(request_put=PutRequest(key=actor, value=str(member.info.id).encode(), lease=member.lease))
-    return TxnRequest(compare=[free, there], success=[put], failure=[_read(actor), _read(node)])
+    expected = [(one.actor, 0) for one in assignments]
+    expected += dict.fromkeys((one.node, one.revision) for one in assignments)
+    puts = [RequestOp(request_put=PutRequest(key=one.actor, value=one.owner, lease=one.lease)) for one in assignments]
+    return TxnRequest(compare=_unchanged(expected), success=puts, failure=[_read(key) for key, _ in expected])
 
 
-def read_claim(actor: bytes, fence: bytes, *, offset: int | None = None, revision: int = 0) -> TxnRequest:
-    """Read an actor's key and the offset atomically. First store ``offset``, if the key still has ``revision``."""
-    reads = [_read(actor), _read(fence)]
+def read_claims(actors: Sequence[bytes], fence: bytes, *, offset: int | None = None, revision: int = 0) -> TxnRequest:
+    """Read actors' keys and the offset atomically. First store ``offset``, if its key still has ``revision``."""
+    reads = [*map(_read, actors), _read(fence)]
     if offset is None:
         return TxnRequest(success=reads)
-    same = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=fence, mod_revision=revision)
     put = RequestOp(request_put=PutRequest(key=fence, value=b"%d" % offset))
-    return TxnRequest(compare=[same], success=[put, *reads], failure=reads)
+    return TxnRequest(compare=_unchanged([(fence, revision)]), success=[put, *reads], failure=reads)
 
 
-def release(actor: bytes, revision: int) -> TxnRequest:
-    """Build a transaction that deletes an actor's key, unless it has changed since ``revision``."""
-    mine = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=actor, mod_revision=revision)
-    return TxnRequest(compare=[mine], success=[RequestOp(request_delete_range=DeleteRangeRequest(key=actor))])
+def release(claims: Sequence[tuple[bytes, int]]) -> TxnRequest:
+    """Build a transaction that deletes actors' keys, unless any has changed since the revision given with it."""
+    deletions = [RequestOp(request_delete_range=DeleteRangeRequest(key=actor)) for actor, _ in claims]
+    return TxnRequest(compare=_unchanged(claims), success=deletions)
+
+
+def _unchanged(expected: Sequence[tuple[bytes, int]]) -> list[Compare]:
+    """Compare keys with their revisions. A missing key has revision 0."""
+    return [Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=key, mod_revision=at) for key, at in expected]
 
 
 def _read(key: bytes) -> RequestOp:

@@ -7,9 +7,10 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.lru import BoundedDict
+from orbit_net._cluster.directory.etcd.batcher import Batcher
 from orbit_net._cluster.directory.etcd.client import first_pair, revision_of
 from orbit_net._cluster.directory.etcd.fencing import decode_offset, raised_offset
-from orbit_net._cluster.directory.etcd.keys import decode_owner, place, read_claim, release
+from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, place, read_claims, release
 from orbit_net._cluster.directory.incarnation import ActorClaim
 from orbit_net._cluster.directory.placement import can_host, choose
 from orbit_net.errors import AddressableNotFound, RpcError
@@ -17,8 +18,9 @@ from orbit_net.proto.mvccpb import EventEventType, KeyValue
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
+    from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.directory.etcd.client import EtcdClient
     from orbit_net._cluster.directory.etcd.invalid_values import InvalidValueLog
     from orbit_net._cluster.directory.etcd.keys import Keys
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
 
 _PLACEMENTS: Final = 20
 """Attempts to place an actor while the membership keeps changing."""
+_ABSENT: Final = KeyValue()
 
 
 class Ownership:
@@ -48,6 +51,7 @@ class Ownership:
         members: Roster,
         sync: Callable[[], Awaitable[object]],
         complaints: InvalidValueLog,
+        tasks: TaskOwner,
         *,
         placement: Placement | None,
         max_cached: int,
@@ -62,6 +66,9 @@ class Ownership:
         self._claims: dict[AddressableReference, int] = {}
         self._releases: dict[AddressableReference, int] = {}  # releases whose outcome is unknown
         self._level = 0  # the highest level of fencing tokens that was read
+        self._placing = Batcher(tasks, self._assign)
+        self._claiming = Batcher(tasks, self._read_claims)
+        self._releasing = Batcher(tasks, self._delete)
 
     def __len__(self) -> int:
         return len(self._owners)
@@ -129,8 +136,9 @@ class Ownership:
                     raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
             return found
         node = self._keys.node(member.info.id)
+        assignment = Assignment(actor, str(member.info.id).encode(), member.lease, node, member.revision)
         try:
-            answer = await self._client.transact(place(actor, node, member))
+            conflict = await self._placing.submit(assignment, len(actor) + len(node))
         except RpcError as error:
             if error.status is Status.RESOURCE_EXHAUSTED:
                 # Under the alarm NOSPACE etcd rejects every transaction that might write, but it still serves reads.
@@ -142,14 +150,30 @@ class Ownership:
             members.gone(member)  # its lease has expired; the watch event will follow
             return None
         # Compare-and-swap: if two nodes place the actor concurrently, one succeeds and the other reads the winner.
-        if answer.succeeded:
+        if conflict is None:
             return member.info.id, member.lease
-        there, changed = (first_pair(response.response_range) for response in answer.responses)
+        there, changed = conflict.get(actor), conflict.get(node)
         if there is None and changed is None:
             members.gone(member)
         elif there is None and changed is not None:
             members.see(changed)
         return self._owner_in(there, reference)
+
+    async def _assign(self, assignments: Sequence[Assignment]) -> dict[Assignment, dict[bytes, KeyValue] | None]:
+        """Return None for each assignment that was made, and the current keys for each whose own condition failed."""
+        results: dict[Assignment, dict[bytes, KeyValue] | None] = {}
+        for _ in range(2):  # the second transaction is without the actors that have an owner
+            answer = await self._client.transact(place(assignments))
+            if answer.succeeded:
+                return results | dict.fromkeys(assignments)
+            found = _pairs(answer)
+            for one in assignments:
+                if one.actor in found or found.get(one.node, _ABSENT).mod_revision != one.revision:
+                    results[one] = found
+            assignments = [one for one in assignments if one not in results]
+            if not assignments:
+                break
+        return results
 
     def _owner_in(self, pair: KeyValue | None, reference: AddressableReference) -> tuple[NodeId, int] | None:
         if pair is None:
@@ -178,32 +202,36 @@ class Ownership:
         # allow a second activation. So complete the release first; any key after that is a new one.
         if reference in self._releases:
             await self.release(reference, incarnation)
-        pair, offset = await self._read_claim(self._keys.actor(reference))
+        actor = self._keys.actor(reference)
+        pair, offset = await self._claiming.submit(actor, len(actor))
         if pair is None or pair.lease != incarnation.lease:
             return None
         self._claims[reference] = pair.mod_revision
         return ActorClaim(incarnation, offset + pair.mod_revision)
 
-    async def _read_claim(self, actor: bytes) -> tuple[KeyValue | None, int]:
-        """Return an actor's key and the offset of its fencing token, which is raised first if it is too low.
+    async def _read_claims(self, actors: Sequence[bytes]) -> dict[bytes, tuple[KeyValue | None, int]]:
+        """Return each actor's key and the offset of its fencing token, which is raised first if it is too low.
 
         One transaction reads both: a former owner must not combine its old key with a newer offset.
         """
         seen, fence = self._level, self._keys.fence
-        pair, stored, revision = _unpacked(await self._client.transact(read_claim(actor, fence)))
-        if pair is None:
-            return None, 0
+        answer = await self._client.transact(read_claims(actors, fence))
+        found = _pairs(answer)
+        stored = found.pop(fence, _ABSENT)
+        if not found:
+            return dict.fromkeys(actors, (None, 0))
         offset = decode_offset(stored.value)
-        raised = raised_offset(offset, revision, seen=seen, now=time.time())
+        raised = raised_offset(offset, revision_of(answer), seen=seen, now=time.time())
         # Nodes of 0.1.0 add no offset. While one is registered, the tokens of the others must not overtake its own.
         in_use = offset or seen or all(member.adds_offset for member in self._members)
         if raised is not None and in_use:
-            request = read_claim(actor, fence, offset=raised, revision=stored.mod_revision)
-            pair, stored, revision = _unpacked(await self._client.transact(request))
-            offset = decode_offset(stored.value)
+            request = read_claims(actors, fence, offset=raised, revision=stored.mod_revision)
+            answer = await self._client.transact(request)
+            found = _pairs(answer)
+            offset = decode_offset(found.get(fence, _ABSENT).value)
         if offset:
-            self._level = max(self._level, offset + revision)
-        return pair, offset
+            self._level = max(self._level, offset + revision_of(answer))
+        return {actor: (found.get(actor), offset) for actor in actors}
 
     async def claims_are_lost(self) -> bool:
         """Return whether the directory lacks a claim of this node, as it does when it was restored from a backup.
@@ -224,10 +252,16 @@ class Ownership:
         if reference not in self._claims and await self.claim(reference, incarnation) is None:
             return
         revision = self._releases[reference] = self._claims[reference]
-        await self._client.transact(release(self._keys.actor(reference), revision))
+        actor = self._keys.actor(reference)
+        await self._releasing.submit((actor, revision), len(actor))
         for known in (self._claims, self._releases):
             if known.get(reference) == revision:
                 del known[reference]
+
+    async def _delete(self, claims: Sequence[tuple[bytes, int]]) -> dict[tuple[bytes, int], None]:
+        """Return the claims that are certainly gone. A changed key keeps the others from being deleted."""
+        answer = await self._client.transact(release(claims))
+        return dict.fromkeys(claims) if answer.succeeded or len(claims) == 1 else {}
 
     def renounce(self) -> None:
         """Drop all claims, because their incarnation has ended."""
@@ -235,7 +269,7 @@ class Ownership:
         self._releases.clear()
 
 
-def _unpacked(answer: TxnResponse) -> tuple[KeyValue | None, KeyValue, int]:
-    """Return the actor's key, the offset's key (an empty one if it is missing) and the revision of a read_claim."""
-    pair, stored = (first_pair(response.response_range) for response in answer.responses[-2:])
-    return pair, stored or KeyValue(), revision_of(answer)
+def _pairs(answer: TxnResponse) -> dict[bytes, KeyValue]:
+    """Return the keys that a transaction has read and found."""
+    ranges = (response.response_range for response in answer.responses)
+    return {pair.key: pair for found in ranges if found is not None for pair in found.kvs}

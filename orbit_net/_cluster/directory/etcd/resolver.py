@@ -84,17 +84,18 @@ class EtcdNodeResolver(Openable):
         self._keys = Keys(self.settings.prefix, namespace)
         complaints = InvalidValueLog()
         self._members = Roster(self._keys, complaints, self._member_changed)
+        self._tasks = TaskOwner("a resolver")
         self._ownership = Ownership(
             self._client,
             self._keys,
             self._members,
             self._sync,
             complaints,
+            self._tasks,
             placement=placement,
             max_cached=self.settings.max_cached,
         )
         self._subscribers = Subscribers()
-        self._tasks = TaskOwner("a resolver")
         self._membership: Membership | None = None
         self._joining = node
         self._own: NodeId | None = None

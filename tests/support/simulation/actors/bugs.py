@@ -63,7 +63,7 @@ BUGS = {
     ),
     "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
     "an actor is given away that somebody has": Bug(
-        ownership, "place", "compare=[free, there]", "compare=[there]", seed=2
+        ownership, "place", "_unchanged(expected)", "_unchanged(expected[len(assignments) :])", seed=2
     ),
     # --- deactivation
     "the place is given up before the last write": Bug(
