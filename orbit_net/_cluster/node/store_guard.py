@@ -125,9 +125,9 @@ class StoreGuard:
 
     async def load(self, actor: str) -> Record | None:
         """Return an actor's record, or None. Only the cluster's store can show that an actor has none."""
-        record = await self._read(lambda: self._database.load(actor))
+        record, identity = await self._read(lambda: self._database.load_together(actor, IDENTITY))
         if record is None:
-            found = identity_in(self._database, await self._read(lambda: self._database.load(IDENTITY)))
+            found = identity_in(self._database, identity)
             if found is None or found.id != self.claim.id:
                 self._distrust()
                 return await self._read(lambda: self._database.load(actor))

@@ -112,8 +112,12 @@ class BatchedStore(Openable):
 
     async def load(self, actor: str) -> Record | None:
         """Return an actor's record, or None."""
-        record: Record | None = await self._submit(self._loads, actor)
-        return record
+        return (await self.load_together(actor))[0]
+
+    async def load_together(self, *actors: str) -> Sequence[Record | None]:
+        """Return the records of a few actors, from one request to the database."""
+        records: Sequence[Record | None] = await self._submit(self._loads, actors)
+        return records
 
     async def commit(self, writes: Commit) -> Sequence[int]:
         """Apply all writes or none, and return the versions."""
@@ -180,11 +184,15 @@ class BatchedStore(Openable):
                 queue.fail(str(error))
 
     async def _read(self, queued: deque[_Request]) -> None:
-        batch = [queued.popleft() for _ in range(min(len(queued), PAGE))]
+        batch: list[_Request] = []
+        actors: dict[str, None] = {}  # an ordered set
+        while not batch or (queued and len(batch) < PAGE and len(actors) + len(queued[0].argument) <= PAGE):
+            batch.append(queued.popleft())
+            actors |= dict.fromkeys(batch[-1].argument)
         outcomes: Sequence[object] = [StorageError(f"{self.backend.name} was closed")] * len(batch)
         try:
-            found = await self.backend.read([request.argument for request in batch])
-            outcomes = [found.get(request.argument) for request in batch]
+            found = await self.backend.read(list(actors))
+            outcomes = [list(map(found.get, request.argument)) for request in batch]
         except StorageError as error:
             outcomes = [error] * len(batch)
         finally:

@@ -7,6 +7,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.state import sqlite
+from orbit_net._cluster.state.backend import PAGE
 from orbit_net._cluster.state.store import MAX_WRITES, CommitFailed, CommitUnknown, Write
 from orbit_net.errors import StorageError
 from support.state_stores import outcomes, store_of
@@ -59,6 +60,22 @@ async def test_state_store_batches_concurrent_reads_and_writes(tmp_path):
     assert sum(writes) == sum(reads) == 64
     assert len(writes) <= 2
     assert len(reads) <= 3
+
+
+async def test_records_loaded_together_equal_single_loads_and_a_shared_one_is_read_once_per_batch(tmp_path):
+    async def load(actor):
+        found[actor] = await store.load_together(actor, "A/0")
+
+    async with store_of(data=tmp_path) as store:
+        await store.commit([Write(f"A/{number}", 0, 0, b"%d" % number) for number in range(3)])
+        stored = {f"A/{number}": await store.load(f"A/{number}") for number in range(3)}
+        reads, found, actors = recording(store, "read"), {}, [f"A/{number}" for number in range(1, 201)]
+        async with anyio.create_task_group() as tasks:
+            for actor in actors:
+                tasks.start_soon(load, actor)
+    assert found == {actor: [stored.get(actor), stored["A/0"]] for actor in actors}
+    assert sum(reads) == len(actors) + len(reads)
+    assert max(reads) <= PAGE
 
 
 async def test_state_store_rejects_a_commit_of_more_than_32_actors(tmp_path):
