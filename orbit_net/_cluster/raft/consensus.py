@@ -235,7 +235,7 @@ class RaftConsensus(Openable):
         return Applied(*await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command))))
 
     async def _settle(self, driver: Driver, limit: float, waiter: PendingRequest) -> tuple[int, Any]:
-        timer = driver.timers.add(anyio.current_time() + limit, waiter)
+        timer = driver.timers.add(driver.timers.now() + limit, waiter)
         try:
             await waiter.settle()
         finally:

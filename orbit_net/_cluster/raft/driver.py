@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 import anyio
 from anyio.lowlevel import checkpoint
 
-from orbit_net._base.aio.tasks import Signal, TaskOwner
+from orbit_net._base.aio.backend import LoneSignal
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.applier import Applier, MachineFailed
@@ -88,7 +89,7 @@ class Driver:
         self._turn_due = False
         self._refused = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
-        self._wake = Signal()
+        self._wake = LoneSignal()
         self._scope: anyio.CancelScope | None = None
         self._report: NodeReport | None = None
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from anyio import to_thread
 
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.raft.convert import (
@@ -101,7 +101,7 @@ class RaftPeer:
         self._trusted = trusted
         self._outbox: deque[Message] = deque()
         self._snapshot: InstallSnapshot | None = None
-        self._work = Signal()
+        self._work = LoneSignal()
         self._session: anyio.CancelScope | None = None
         self._unanswered_since: float | None = None
         self._outage_log = LogRateLimiter.for_connections()

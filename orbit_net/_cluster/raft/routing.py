@@ -11,7 +11,7 @@ import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import instance
@@ -106,7 +106,7 @@ class ReplyQueue:
 
     def __init__(self) -> None:
         self._queue: deque[Message] = deque()
-        self._more = Signal()
+        self._more = LoneSignal()
 
     def put(self, message: Message) -> None:
         """Queue a response."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped
 
@@ -41,7 +42,7 @@ class PendingRequest:
         self.term = 0
         self.result: Any = None
         self._error: BaseException | None = None
-        self._event = anyio.Event()
+        self._event = current_backend().new_wakeup()
 
     def succeed(self, result: Any) -> None:
         """Set the result."""
