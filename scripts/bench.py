@@ -1,4 +1,4 @@
-"""Measure orbit_net against other gRPC runtimes: ``python scripts/bench.py [--quick]``.
+"""Measure orbit_net against its peers, on Linux: ``python scripts/bench.py [--quick]``.
 
 The logic is in the package ``benchmarks`` beside this file; ``--help`` lists the options.
 """
@@ -6,9 +6,9 @@ The logic is in the package ``benchmarks`` beside this file; ``--help`` lists th
 import sys
 from pathlib import Path
 
-from benchmarks.command import main
-
 if __name__ == "__main__":
     # measure this source tree, not an installed copy
     sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
+    from benchmarks.command import main
+
     sys.exit(main())

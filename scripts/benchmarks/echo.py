@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 SERVICE = "bench.Echo"
 UNARY = f"/{SERVICE}/Unary"
@@ -27,21 +27,7 @@ class Duplex:
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """A client with exactly one HTTP/2 connection. A blocking API gives a plain function instead.
-
-    `convert` turns a workload's message into the peer's own class, before the measurement.
-    """
+    """A client with exactly one HTTP/2 connection. A blocking API gives a plain function instead."""
 
     unary: Callable[[bytes], Awaitable[Any]]
     stream: Callable[[], AbstractAsyncContextManager[Duplex]] | None = None
-    convert: Callable[[Any], Any] | None = None
-
-
-class Runtime(Protocol):
-    """The interface of a module under `benchmarks.peers`."""
-
-    def connect(self, address: str) -> AbstractAsyncContextManager[Connection]:
-        """Connect to the ``host:port`` that `serve` gave."""
-
-    def serve(self) -> AbstractAsyncContextManager[str]:
-        """Serve the echo service on a port chosen by the system; yields ``host:port``."""

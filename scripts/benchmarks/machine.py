@@ -1,47 +1,34 @@
-"""A description of the benchmark machine, without identifying details."""
+"""A description of the benchmark's machine and software, without identifying details."""
 
 from __future__ import annotations
 
 import os
 import platform
-from dataclasses import dataclass
+import re
+import subprocess
+from contextlib import suppress
 from datetime import UTC, datetime
+from importlib import metadata
 from pathlib import Path
 
+from clusters.etcd import find_etcd
 
-@dataclass(frozen=True, slots=True)
-class Machine:
-    """The processor, how many cores of it this process may use, the interpreter and the system."""
-
-    cpu: str
-    cores: int
-    python: str
-    system: str
-
-    def __str__(self) -> str:
-        return f"{self.cpu}, {self.cores} cores; {self.python}; {self.system}"
+import orbit_net
 
 
-def time_of_day() -> str:
-    """Return the date and time as reports have them."""
-    return datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC")
-
-
-def this_machine() -> Machine:
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return Machine(
-        cpu=_cpu_model(),
-        cores=cores,
-        python=f"{platform.python_implementation()} {platform.python_version()}",
-        system=f"{platform.system()} {platform.machine()}",
-    )
-
-
-def _cpu_model() -> str:
-    # platform.processor() is empty or only the architecture on most Linux systems
-    try:
-        lines = Path("/proc/cpuinfo").read_text(encoding="utf-8", errors="replace").splitlines()
-    except OSError:
-        lines = []
-    names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
-    return next(iter(names), "") or platform.processor() or platform.machine()
+def describe(pypy: str | None) -> dict[str, str]:
+    """Return the date, the machine and the versions, as the page shows them."""
+    versions = [f"orbit_net {orbit_net.__version__}", f"{platform.python_implementation()} {platform.python_version()}"]
+    for name, program in (("PyPy", pypy), ("etcd", find_etcd())):
+        if program:
+            output = subprocess.check_output([program, "--version"], text=True)
+            versions += [f"{name} {number}" for number in re.findall(name + r"\D+([\d.]+)", output)[:1]]
+    for name in ("grpcio", "protobuf", "grpclib", "pygrpc-native", "connectrpc"):
+        with suppress(metadata.PackageNotFoundError):
+            versions.append(f"{name} {metadata.version(name)}")
+    model, *_ = *re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text("utf-8")), platform.machine()
+    return {
+        "date": f"{datetime.now(UTC):%Y-%m-%d}",
+        "machine": f"{len(os.sched_getaffinity(0))} {model} cores",
+        "versions": ", ".join(versions),
+    }

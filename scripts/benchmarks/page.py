@@ -1,19 +1,215 @@
-"""The page of measured figures, of which each benchmark rewrites its own section."""
+"""The benchmark page and the README's table, as functions of the samples."""
 
 from __future__ import annotations
 
 import re
-from pathlib import Path
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from operator import truediv
+from statistics import median
+from typing import Any
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "benchmarks.md"
+from .rounds import Samples
+
+Cell = Callable[[Samples, str], str]
+"""Returns a column's text for a peer. Raises KeyError if that was not measured."""
+
+_HEAD = """\
+# Benchmarks
+
+`make bench` generates this page from one run, and keeps the samples in `docs/bench/samples.json`.
+This run: {date}, Linux on {machine}; {versions}.
+
+Client and server are separate processes on one machine, joined by loopback TCP. After a warm-up, the rows of a table
+take turns in {rounds} rounds of at least {seconds:g} s each. Figures are medians, and ratios are taken within each
+round. Small differences are noise.
+
+A pair such as 40/50 is the CPU time per call of the **client/server**, in all threads. **×** is the ratio to the
+table's first row. *orbit_net* is the native API, and *adapter* is the grpcio program, unchanged, on the
+[adapter](../migration/grpcio.md).
+
+"""
+_FOOT = """\
+## Measuring
+
+| Command | Result |
+|---|---|
+| `make bench` | this page; with PyPy after `make python-pypy`, and with etcd and PostgreSQL if installed |
+| `python scripts/bench.py --only raft` | prints one section; `--write` also stores it |
+| `python scripts/bench.py --render` | this page, from the stored samples |
+| `python scripts/raft_kill.py` | Raft's failover time |
+| `make profile WORK=unary` | where client and server spend their CPU time |
+"""
+_SIDES = ("cpu_us", "server_us")
 
 
-def write_section(name: str, markdown: str, page: Path = PAGE) -> None:
-    """Replace the section ``name`` with a report, demoting its headings. Append it if the page has no such section."""
-    start, end = f"<!-- {name} -->", f"<!-- /{name} -->"
-    text = page.read_text("utf-8") if page.exists() else ""
-    if start not in text:
-        text += f"\n{start}{end}\n"
-    before, _, rest = text.partition(start)
-    body = re.sub(r"^#", "##", markdown.strip(), flags=re.MULTILINE)
-    page.write_text(f"{before}{start}\n\n{body}\n\n{rest[rest.index(end) :]}", "utf-8")
+def _figure(value: float) -> str:
+    """Format a number with at most three significant digits."""
+    return f"{value:.1f}" if value < 10 else f"{float(f'{value:.3g}'):,.0f}"
+
+
+def _value(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per: int = 1) -> Cell:
+    return lambda samples, peer: "/".join(_figure(median(samples[peer][work][name]) / per) for name in names) + unit
+
+
+def _ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    return f"{median(map(truediv, ours, theirs)):.2f}"
+
+
+def _relative(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per: int = 1) -> Cell:
+    """A column with the values of the first peer, and the ratios of the others to it."""
+
+    def cell(samples: Samples, peer: str) -> str:
+        first = next(iter(samples))
+        if peer == first:
+            return _value(work, names, unit, per)(samples, peer)
+        return "/".join(_ratio(samples[peer][work][name], samples[first][work][name]) for name in names) + "×"
+
+    return cell
+
+
+def _durable_share(samples: Samples, peer: str) -> str:
+    bare, stateless, durable = (samples[peer][work]["rate"] for work in ("bare", "stateless", "durable"))
+    return _ratio(durable, list(map(min, bare, stateless)))
+
+
+def _first_call(work: str, samples: Samples, peer: str) -> str:
+    first, second = (samples[peer][work][name] for name in ("first_us", "second_us"))
+    return f"{_figure(median(first))} ÷ {_figure(median(second))} µs = {_ratio(first, second)}"
+
+
+_rate = partial(_value, names=["rate"], unit="")
+_TYPICAL = {
+    "one-row": "1 row, one at a time",
+    "rows-1": "1 row",
+    "rows-20": "20 rows",
+    "rows-100": "100 rows",
+    "vectors": "16 vectors",
+}
+_PER_ROW = {f"per row of {rows:,}": _value(f"rows-{rows}", per=rows) for rows in (100, 1_000)}
+_WEB = {"one at a time": "one-string", "16 in flight": "string"}
+_CALLERS = {"1 caller": "one", "64 callers": "many"}
+
+TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
+    "typical": (
+        "Typical calls",
+        """The server builds a reply from Python values, and the client reads every field. Each call has a deadline, a
+        600-byte token and new trace headers. A row has seven fields, with a nested message, a timestamp and a map. A
+        vector has 1,536 floats. 32 calls are in flight; 8 for 100 rows and for vectors, and 2 for 1,000 rows.
+
+        *orbit_net* uses its own generated messages, in pure Python. The others use protobuf in C: *grpcio* through
+        `grpc.aio`, and `_pb2` through the native API.""",
+        {title: _relative(work) for work, title in _TYPICAL.items()} | _PER_ROW,
+    ),
+    "pure": (
+        "Typical calls with protobuf in pure Python",
+        "The same calls with `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`, which does not affect our own messages.",
+        {title: _relative(work) for work, title in _TYPICAL.items() if work != "one-row"} | _PER_ROW,
+    ),
+    "raw": (
+        "Calls and streams without a codec",
+        """An echo of 100 bytes, or of 3 MB. Streams are measured per message.
+        pygrpc-native is a server in Rust, called by our client.""",
+        {
+            "one at a time": _relative("one-by-one"),
+            "64 in flight": _relative("unary"),
+            "their calls/s": _rate("unary"),
+            "3 MB": _relative("3mb", unit=" ms", per=1_000),
+            "stream, ping-pong": _relative("ping-pong"),
+            "stream, pipelined": _relative("pipelined"),
+        },
+    ),
+    "options": (
+        "TLS, compression, pools and telemetry",
+        "The echo on asyncio, with one option at a time. Traces include creating the caller's span context.",
+        {"100 bytes, 64 in flight": _relative("unary"), "10 kB of JSON, 16 in flight": _relative("text")},
+    ),
+    "blocking": (
+        "Blocking clients and handlers",
+        "The echo of 100 bytes, on one channel.",
+        {"1 thread": _relative("one-thread"), "8 threads": _relative("threads")},
+    ),
+    "start": (
+        "Start-up",
+        "A new process imports the library, opens a blocking channel and makes one call. Python's start is excluded.",
+        {title: _relative("start", [name], " ms") for title, name in (("CPU", "cpu_ms"), ("elapsed", "wall_ms"))},
+    ),
+    "web-server": (
+        "Serving JSON over HTTP/1.1",
+        """Server CPU per Connect call with a string of 100 bytes, from connectrpc's client.
+        connectrpc's server runs on uvicorn with httptools and uvloop.""",
+        {title: _relative(work, ["server_us"]) for title, work in _WEB.items()},
+    ),
+    "web-client": (
+        "Calling over HTTP/1.1",
+        "Client CPU per Connect call to our server, with the same message in binary.",
+        {title: _relative(work, ["cpu_us"]) for title, work in _WEB.items()},
+    ),
+    "memory": (
+        "Memory per idle connection",
+        "The growth of resident memory from 400 to 800 connections that have each served one call, measured once.",
+        {side: _value("idle", [f"{side}_kb"], " kB") for side in ("client", "server")},
+    ),
+    "durable": (
+        "Durable actors",
+        """Calls per second on one node, with 64 actors and their callers in its process. A bare write saves a record of
+        the same size through the same store. The key space and etcd have one member.""",
+        {
+            "bare writes": _rate("bare"),
+            "stateless calls": _rate("stateless"),
+            "durable calls": _rate("durable"),
+            "durable ÷ the lower": _durable_share,
+        },
+    ),
+    "activation": (
+        "An actor's first call",
+        """The first call against the second, in CPU time summed over three nodes with the Raft directory. The first
+        places and claims the actor. A durable actor also loads its state then, and saves it in both calls.""",
+        {title: partial(_first_call, work) for title, work in _CALLERS.items()},
+    ),
+    "raft": (
+        "Raft",
+        "Writes of 100 bytes per second, to the leader of three nodes that sync their logs. Here, higher is better.",
+        {title: _relative(work, ["rate"], "") for title, work in _CALLERS.items()},
+    ),
+    "transactions": (
+        "Two-phase commit",
+        "Transactions per second, with a coordinator and two participants that sync their logs.",
+        {title: _rate(work) for title, work in _CALLERS.items()},
+    ),
+}
+"""By section: the title, the text and the columns."""
+
+
+def _text(cell: Cell, samples: Samples, peer: str) -> str:
+    try:
+        return cell(samples, peer)
+    except KeyError:
+        return "–"
+
+
+def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    return "".join(f"|{'|'.join(row)}|\n" for row in (head, ["---", *["--:"] * (len(head) - 1)], *rows))
+
+
+def section(name: str, samples: Samples) -> str:
+    """Return a section of the page, or nothing if it has no samples."""
+    title, text, columns = TABLES[name]
+    rows = [[peer, *(_text(cell, samples, peer) for cell in columns.values())] for peer in samples]
+    return "\n\n".join([f"## {title}", re.sub("\n +", "\n", text), _table([" ", *columns], rows)]) if rows else ""
+
+
+def benchmarks(data: Mapping[str, Any]) -> str:
+    """Return the whole page."""
+    sections = [section(name, data["sections"].get(name, {})) for name in TABLES]
+    return _HEAD.format(**data) + "\n".join([*filter(None, sections), _FOOT])
+
+
+def readme(data: Mapping[str, Any], text: str) -> str:
+    """Return the README ``text`` with a new first table under its heading "Performance"."""
+    samples = data["sections"].get("typical", {})
+    peers = {"orbit_net, asyncio": "orbit_net, pure Python", "grpcio": "grpcio, protobuf in C"}
+    rows = [[title, *(_text(_value(work), samples, peer) for peer in peers)] for work, title in _TYPICAL.items()]
+    table = _table([f"Client/server CPU per call, {data['machine']}", *peers.values()], rows)
+    before, after = re.split(r"(?<=## Performance\n\n)(?:\|.*\n)+", text)
+    return before + table + after

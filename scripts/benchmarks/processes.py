@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -23,6 +24,10 @@ class WorkerFailed(Exception):
     """A worker exited, timed out or sent an invalid response. The message includes the end of its stderr."""
 
 
+class Missing(Exception):
+    """A peer cannot be measured, because an optional program is not installed."""
+
+
 class Worker:
     """A child process that serves JSON-line requests. Exiting the context terminates it."""
 
@@ -31,18 +36,24 @@ class Worker:
         *arguments: str,
         command: tuple[str, ...] = ("-m", "benchmarks.worker"),
         interpreter: str = sys.executable,
+        environment: Mapping[str, str] | None = None,
+        folder: Path | None = None,
     ) -> None:
         self._name = " ".join(arguments)
         self._errors: IO[str] = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115
         # measure this source tree, not an installed copy
         paths = [str(_SCRIPTS), str(_SCRIPTS.parent), os.environ.get("PYTHONPATH", "")]
+        # No proxy may come between the processes, and start-up is measured with cached bytecode.
+        unwanted = ("_PROXY", "PYTHONDONTWRITEBYTECODE")
+        inherited = {name: value for name, value in os.environ.items() if not name.upper().endswith(unwanted)}
         self._process = subprocess.Popen(
             [interpreter, *command, *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
             text=True,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, paths))},
+            cwd=folder,
+            env={**inherited, **(environment or {}), "PYTHONPATH": os.pathsep.join(filter(None, paths))},
         )
         self._lines: queue.Queue[str] = queue.Queue()
         self._reader = threading.Thread(target=self._read, daemon=True)

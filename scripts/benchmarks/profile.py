@@ -17,12 +17,10 @@ from types import FrameType
 import anyio
 
 from .peers import orbit
-from .tables import CALLS, LARGE
-from .workloads import Workload
+from .workloads import ECHOES
 
 _TREE = Path(__file__).resolve().parents[2]
 _EVERY = 0.001
-_WORKLOADS = {workload.name: workload for table in (CALLS, LARGE) for workload in table.workloads}
 _LIBRARIES = ("anyio", "asyncio", "trio", "hpack", "hyperframe", "h2", "grpclib", "multidict", "sniffio", "outcome")
 
 
@@ -60,28 +58,27 @@ class Sampler:
         signal.setitimer(signal.ITIMER_PROF, 0)
 
 
-async def _sample(workload: Workload, calls: int) -> Counter[tuple[str, str]]:
-    payload = workload.payload
+async def _sample(name: str, seconds: float) -> Counter[tuple[str, str]]:
     async with orbit.serve() as address, orbit.connect(address) as connection:
-        await workload.drive(connection, payload, calls // 10 + 1)
+        await ECHOES[name](connection, seconds / 10)
         with Sampler() as sampler:
-            await workload.drive(connection, payload, calls)
+            await ECHOES[name](connection, seconds)
     return sampler.samples
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Print a table of parts, and the functions with the most time."""
     parser = argparse.ArgumentParser(prog="profile_calls", description="Show where the time of a call goes.")
-    parser.add_argument("workloads", nargs="*", metavar="WORKLOAD", help=f"of {', '.join(_WORKLOADS)} (one-by-one)")
+    parser.add_argument("workloads", nargs="*", metavar="WORKLOAD", help=f"of {', '.join(ECHOES)} (one-by-one)")
     parser.add_argument("--loop", choices=("asyncio", "trio"), default="asyncio")
-    parser.add_argument("--calls", type=int, default=20_000, help="calls or messages (20,000)")
+    parser.add_argument("--seconds", type=float, default=5.0, help="length of each workload (default 5)")
     parser.add_argument("--functions", type=int, default=15, help="number of functions to list (default 15)")
     options = parser.parse_args(arguments)
     for name in options.workloads or ["one-by-one"]:
-        if name not in _WORKLOADS:
-            parser.error(f"{name!r} is none of {', '.join(_WORKLOADS)}")
-        samples = anyio.run(_sample, _WORKLOADS[name], options.calls, backend=options.loop)
-        _show(f"{_WORKLOADS[name].title}, {options.loop}", samples, options.functions)
+        if name not in ECHOES:
+            parser.error(f"{name!r} is none of {', '.join(ECHOES)}")
+        samples = anyio.run(_sample, name, options.seconds, backend=options.loop)
+        _show(f"{name}, {options.loop}", samples, options.functions)
     return 0
 
 

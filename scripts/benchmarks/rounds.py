@@ -1,94 +1,91 @@
-"""Interleaved benchmark rounds: each round measures every peer in new processes."""
+"""The interleaved measurement of a section: all its processes start, warm up, and then take turns."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
 
-from .peers import Peer
-from .processes import Worker, WorkerFailed
-from .workloads import Workload
+from .processes import Missing, Worker, WorkerFailed
+from .sections import Peer, Section
 
-_JIT_SECONDS = 2.0
-"""CPU time that a side on PyPy takes for a workload until nearly all of it is compiled: some 40,000 calls."""
+Samples = dict[str, dict[str, dict[str, list[float]]]]
+"""By peer, workload and figure, the value of each round."""
+
+_LIMIT = 60.0
+_JIT = 20
+"""PyPy's warm-up, in samples."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How long to measure; `calls` fixes the number of calls a cell, else it follows from `seconds`."""
-
     rounds: int
     seconds: float
-    calls: int | None = None
-    limit_seconds: float = 60.0
-
-    def warm_seconds(self, peer: Peer) -> float:
-        """CPU time to have every code path specialised and every buffer grown: 0.2 s is thousands of calls."""
-        return _JIT_SECONDS if peer.on_pypy else min(0.2, self.seconds)
+    generated: Path
+    """The folder of the code that was generated from shop.proto."""
+    pypy: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Sample:
-    """One cell in one round; `cpu_us` is CPU microseconds per unit of the workload, by side."""
+class _Pair:
+    """The processes of a peer."""
 
-    workload: str
-    peer: str
-    cpu_us: Mapping[str, float]
-    rate: float
-    p50_us: float | None
-    p99_us: float | None
+    def __init__(self, peer: Peer, plan: Plan, stack: ExitStack) -> None:
+        interpreter = plan.pypy if peer.pypy else sys.executable
+        if interpreter is None:
+            raise Missing("--pypy was not given")
+        environment = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python" if peer.pure or peer.pypy else "upb"}
+        start = partial(Worker, interpreter=interpreter, environment=environment, folder=plan.generated)
+        flags = ["--adapter"] if peer.adapter else []
+        self._server, address = None, peer.argument
+        if address is None:
+            self._server = stack.enter_context(start(peer.server or peer.client, peer.server_loop or peer.loop, *flags))
+            address = self._server.answer(limit=_LIMIT)["address"]
+        self._client = stack.enter_context(start(peer.client, peer.loop, address, *flags))
+        if missing := self._client.answer(limit=_LIMIT).get("missing"):
+            raise Missing(missing)
 
-
-def run(
-    peers: Sequence[Peer],
-    workloads: Sequence[Workload],
-    plan: Plan,
-    say: Callable[[str], None],
-    pypy: str | None = None,
-) -> tuple[list[Sample], dict[str, str]]:
-    """Run the rounds, reporting progress to ``say``. Return the samples and each failed peer's error.
-
-    ``pypy`` is the interpreter for PyPy peers. A failed peer is not retried, because a hang costs a full timeout.
-    """
-    samples: list[Sample] = []
-    failures: dict[str, str] = {}
-    for number in range(1, plan.rounds + 1):
-        for peer in peers:
-            if peer.name in failures:
-                continue
-            say(f"round {number} of {plan.rounds}: {peer.name}")
-            try:
-                samples.extend(_turn(peer, workloads, plan, pypy if pypy and peer.on_pypy else sys.executable))
-            except WorkerFailed as failure:
-                failures[peer.name] = str(failure)
-    return samples, failures
+    def sample(self, work: str, seconds: float) -> dict[str, float]:
+        before = self._server and self._server.ask(limit=_LIMIT)["cpu"]
+        figures = self._client.ask(limit=_LIMIT + seconds, work=work, seconds=seconds)
+        if self._server and "calls" in figures:
+            figures["server_us"] = (self._server.ask(limit=_LIMIT)["cpu"] - before) / figures["calls"] * 1e6
+        return figures
 
 
-def _turn(peer: Peer, workloads: Sequence[Workload], plan: Plan, interpreter: str) -> Iterator[Sample]:
-    with ExitStack() as stack:
-        server = stack.enter_context(Worker("server", peer.name, interpreter=interpreter))
-        address = server.answer(limit=plan.limit_seconds)["address"]
-        client = stack.enter_context(Worker("client", peer.name, address, interpreter=interpreter))
-        client.answer(limit=plan.limit_seconds)
-        for workload in workloads:
-            yield _measure(peer, workload, plan, client, server)
+def measure(section: Section, plan: Plan, log: Callable[[str], None]) -> tuple[Samples, list[str]]:
+    """Return the samples, and the labels of the peers that failed. Those have no samples."""
+    pairs: dict[str, _Pair] = {}
+    samples: Samples = {peer.label: {} for peer in section.peers}
+    failed: list[str] = []
 
+    def attempt(action: Callable[[Peer], None], peer: Peer) -> None:
+        try:
+            if peer.label in samples:
+                action(peer)
+        except (Missing, WorkerFailed) as error:
+            log(f"{peer.label} is left out: {error}")
+            del samples[peer.label]
+            if isinstance(error, WorkerFailed):
+                failed.append(peer.label)
 
-def _measure(peer: Peer, workload: Workload, plan: Plan, client: Worker, server: Worker) -> Sample:
-    limit = plan.limit_seconds
-    rate = client.ask(limit=limit, do="warm", workload=workload.name, seconds=plan.warm_seconds(peer))["rate"]
-    calls = plan.calls or max(1, round(rate * plan.seconds))
-    before = server.ask(limit=limit, do="cpu")["cpu"]
-    result = client.ask(limit=limit, do="measure", workload=workload.name, calls=calls)
-    after = server.ask(limit=limit, do="cpu")["cpu"]
-    units = calls * peer.units
-    return Sample(
-        workload=workload.name,
-        peer=peer.name,
-        cpu_us={"client": result["cpu"] / units * 1e6, "server": (after - before) / units * 1e6},
-        rate=units / result["wall"],
-        p50_us=result["p50"],
-        p99_us=result["p99"],
-    )
+    def start(peer: Peer) -> None:
+        pairs[peer.label] = _Pair(peer, plan, stack)
+
+    def sample(work: str, warm: bool, peer: Peer) -> None:
+        if work in (peer.only or section.workloads):
+            seconds = plan.seconds * section.stretch * (_JIT if peer.pypy and not warm else 1)
+            figures = pairs[peer.label].sample(work, seconds)
+            for name, value in figures.items() if warm else ():
+                samples[peer.label].setdefault(work, {}).setdefault(name, []).append(round(value, 1))
+
+    with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
+        list(pool.map(partial(attempt, start), section.peers))
+        each, rounds = (map, plan.rounds) if section.timed else (pool.map, 1)
+        for number in range(rounds + 1):
+            for work in dict.fromkeys(work for peer in section.peers for work in peer.only or section.workloads):
+                list(each(partial(attempt, partial(sample, work, number > 0)), section.peers))
+    return samples, failed

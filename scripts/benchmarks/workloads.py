@@ -1,195 +1,130 @@
-"""The client workloads of the benchmark."""
+"""The load that a client generates. A workload runs for some seconds and returns its figures."""
 
 from __future__ import annotations
 
 import json
-import re
-import struct
-import tempfile
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from time import perf_counter_ns
+from time import perf_counter, process_time
 from typing import Any
 
 import anyio
-import anyio.to_thread
 
-from .echo import UNARY as UNARY_PATH
-from .echo import Connection, Duplex
+from .echo import Connection
 
-Drive = Callable[[Connection, Any, int], Awaitable[list[int]]]
+Figures = dict[str, float]
+Workloads = dict[str, Callable[[float], Awaitable[Figures]]]
 
-
-class WrongEcho(Exception):
-    """The response differs from the request, which invalidates the measurement."""
+_SMALL = bytes(range(100))
+_TEXT = json.dumps([{"id": n, "name": f"player-{n * 7919 % 1000}", "score": n * 31 % 97} for n in range(200)]).encode()
 
 
-@dataclass(frozen=True, slots=True)
-class Workload:
-    """One table row. ``drive`` makes calls and returns their latencies in nanoseconds, where those are meaningful."""
-
-    name: str
-    title: str
-    unit: str
-    drive: Drive
-    payload_bytes: int = 100
-    make: Callable[[], Any] | None = None
-
-    @property
-    def payload(self) -> Any:
-        """The result of ``make``, or else a cycle of all byte values, which exposes any text encoding."""
-        if self.make is not None:
-            return self.make()
-        return bytes(index % 256 for index in range(self.payload_bytes))
+def check(received: object, expected: object) -> None:
+    """Fail the measurement if a response is wrong."""
+    if received != expected:
+        raise ValueError(f"expected {expected!r:.200}, got {received!r:.200}")
 
 
-async def _unary(connection: Connection, payload: Any, calls: int, *, in_flight: int) -> list[int]:
-    latencies: list[int] = []
-    tickets = iter(range(calls))  # shared: each caller takes the next ticket, so all stay busy to the end
-    call = connection.unary
+class Meter:
+    """Counts the calls of one sample. ``cpu`` returns the CPU seconds that the measured processes have used."""
 
-    async def caller() -> None:
-        for _ in tickets:
-            start = perf_counter_ns()
-            reply = await call(payload)
-            latencies.append(perf_counter_ns() - start)
-            if reply != payload:
-                raise WrongEcho(f"sent {payload!r:.200}, got {reply!r:.200}")
+    def __init__(self, seconds: float, cpu: Callable[[], float] = process_time) -> None:
+        self.calls = 0
+        self._cpu, self._used = cpu, cpu()
+        self._started = perf_counter()
+        self._deadline = self._started + seconds
 
+    def count(self) -> bool:
+        """Count a call, and return whether there is time for another."""
+        self.calls += 1
+        return perf_counter() < self._deadline
+
+    def figures(self) -> Figures:
+        rate = self.calls / (perf_counter() - self._started)
+        return {"calls": self.calls, "rate": rate, "cpu_us": (self._cpu() - self._used) / self.calls * 1e6}
+
+
+async def repeat(
+    call: Callable[[int], Awaitable[object]], callers: int, seconds: float, cpu: Callable[[], float] = process_time
+) -> Figures:
+    """Run ``callers`` tasks that each repeat ``call`` with their own number, at least once."""
+
+    async def caller(number: int) -> None:
+        await call(number)
+        while meter.count():
+            await call(number)
+
+    meter = Meter(seconds, cpu)
     async with anyio.create_task_group() as tasks:
-        for _ in range(in_flight):
-            tasks.start_soon(caller)
-    return latencies
+        for number in range(callers):
+            tasks.start_soon(caller, number)
+    return meter.figures()
 
 
-async def _blocking(call: Any, payload: Any, calls: int, *, threads: int) -> list[int]:
-    latencies: list[int] = []
-    tickets = iter(range(calls))
+async def _unary(payload: Any, callers: int, connection: Connection, seconds: float) -> Figures:
+    async def call(_: int) -> None:
+        check(await connection.unary(payload), payload)
 
-    def caller() -> None:
-        for _ in tickets:
-            start = perf_counter_ns()
-            reply = call(payload)
-            latencies.append(perf_counter_ns() - start)
-            if reply != payload:
-                raise WrongEcho(f"sent {payload!r:.200}, got {reply!r:.200}")
-
-    limiter = anyio.CapacityLimiter(threads)
-    async with anyio.create_task_group() as tasks:
-        for _ in range(threads):
-            tasks.start_soon(partial(anyio.to_thread.run_sync, caller, abandon_on_cancel=True, limiter=limiter))
-    return latencies
+    return await repeat(call, callers, seconds)
 
 
-async def _h2load(address: Any, payload: bytes, calls: int, *, connections: int, streams: int) -> list[int]:
-    with tempfile.NamedTemporaryFile() as body:
-        body.write(struct.pack(">BI", 0, len(payload)) + payload)
-        body.flush()
-        counts = ["-n", str(calls), "-c", str(min(connections, calls)), "-m", str(streams)]
-        headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
-        ran = await anyio.run_process(["h2load", *counts, *headers, "-d", body.name, f"http://{address}{UNARY_PATH}"])
-    # h2load does not read grpc-status, but a failed call has no message.
-    received = re.search(rb"\((\d+)\) data", ran.stdout)
-    if received is None or int(received[1]) != calls * (len(payload) + 5):
-        raise WrongEcho(ran.stdout.decode())
-    return []
+async def _blocking(threads: int, call: Callable[[bytes], bytes], seconds: float) -> Figures:
+    def caller(_: int) -> int:
+        own = Meter(seconds)
+        while True:
+            check(call(_SMALL), _SMALL)
+            if not own.count():
+                return own.calls
+
+    meter = Meter(seconds)
+    with ThreadPoolExecutor(threads) as pool:
+        meter.calls = sum(pool.map(caller, range(threads)))
+    return meter.figures()
 
 
-async def _ping_pong(connection: Connection, payload: Any, calls: int) -> list[int]:
-    latencies: list[int] = []
+async def _ping_pong(connection: Connection, seconds: float) -> Figures:
+    async def call(_: int) -> None:
+        await stream.send(_SMALL)
+        check(await stream.receive(), _SMALL)
+
     async with connection.stream() as stream:
-        send, receive = stream.send, stream.receive
-        for _ in range(calls):
-            start = perf_counter_ns()
-            await send(payload)
-            reply = await receive()
-            latencies.append(perf_counter_ns() - start)
-            if reply != payload:
-                raise WrongEcho(f"sent {payload!r:.200}, got {reply!r:.200}")
+        figures = await repeat(call, 1, seconds)
         await stream.end()
-        await receive()
-    return latencies
+        await stream.receive()
+    return figures
 
 
-async def _pipelined(connection: Connection, payload: Any, calls: int) -> list[int]:
-    echoes = 0
+async def _pipelined(connection: Connection, seconds: float) -> Figures:
+    async def send() -> None:
+        await stream.send(_SMALL)
+        while meter.count():
+            await stream.send(_SMALL)
+        await stream.end()
+
+    meter, echoes = Meter(seconds), 0
     async with connection.stream() as stream, anyio.create_task_group() as tasks:
-        tasks.start_soon(_send_all, stream, payload, calls)
+        tasks.start_soon(send)
         async for reply in stream.messages:
+            check(reply, _SMALL)
             echoes += 1
-            if reply != payload:
-                raise WrongEcho(f"sent {payload!r:.200}, got {reply!r:.200}")
-    if echoes != calls:
-        raise WrongEcho(f"sent {calls} messages, got {echoes}")
-    return []
+    check(echoes, meter.calls)
+    return meter.figures()
 
 
-async def _send_all(stream: Duplex, payload: Any, calls: int) -> None:
-    send = stream.send
-    for _ in range(calls):
-        await send(payload)
-    await stream.end()
-
-
-UNARY = Workload("unary", "unary, 64 in flight, one connection", "call", partial(_unary, in_flight=64))
-ONE_BY_ONE = Workload("one-by-one", "unary, one at a time", "call", partial(_unary, in_flight=1))
-PING_PONG = Workload("ping-pong", "ping-pong on one bidi stream", "round trip", _ping_pong)
-PIPELINED = Workload("pipelined", "bidi stream, pipelined", "message", _pipelined)
-ONE_THREAD = Workload("one-thread", "unary, one thread", "call", partial(_blocking, threads=1))
-EIGHT_THREADS = Workload("8-threads", "unary, 8 threads, one connection", "call", partial(_blocking, threads=8))
-THREADS = Workload("threads", "unary, 64 threads, one connection", "call", partial(_blocking, threads=64))
-H2LOAD = Workload("h2load", "unary, 64 in flight, one connection", "call", partial(_h2load, connections=1, streams=64))
-H2LOAD_SPREAD = Workload(
-    "h2load-8", "unary, 8 connections, 8 in flight on each", "call", partial(_h2load, connections=8, streams=8)
-)
-H2LOAD_ONE = Workload("h2load-1", "unary, one at a time", "call", partial(_h2load, connections=1, streams=1))
-
-KILOBYTE = replace(UNARY, name="1k-unary", title="unary, 64 in flight", payload_bytes=1_000)
-POOLED = replace(UNARY, name="pooled", title="unary, 64 in flight")
-LARGE_PIPELINED = replace(PIPELINED, name="64k-pipelined", title="64 KiB, bidi stream, pipelined", payload_bytes=65_536)
-HUGE_PIPELINED = replace(PIPELINED, name="1m-pipelined", title="1 MiB, bidi stream, pipelined", payload_bytes=1_048_576)
-HUGE_UNARY = Workload(
-    "1m-unary", "1 MiB, unary, 8 in flight", "call", partial(_unary, in_flight=8), payload_bytes=1_048_576
-)
-
-
-def _text() -> bytes:
-    """Return JSON of some variety: gzip makes about a fifth of it."""
-    rows = [{"id": index, "name": f"player-{index * 7919 % 1000}", "score": index * 31 % 97} for index in range(200)]
-    return json.dumps(rows).encode()
-
-
-TEXT_UNARY = Workload(
-    "text-unary",
-    "unary, 16 in flight, 10 kB of JSON",
-    "call",
-    partial(_unary, in_flight=16),
-    payload_bytes=len(_text()),
-    make=_text,
-)
-
-
-def _actor_message() -> Any:
-    from .codecs.rows import actor_message  # imported by the workers that need it, not by grpcio's
-
-    return actor_message()
-
-
-ACTOR_PING_PONG = replace(
-    PING_PONG, name="actor-ping-pong", title="actor message, ping-pong", make=_actor_message, payload_bytes=106
-)
-MESSAGE_UNARY = replace(UNARY, name="message-unary", make=_actor_message, payload_bytes=106)
-MESSAGE_ONE_BY_ONE = replace(ONE_BY_ONE, name="message-one-by-one", make=_actor_message, payload_bytes=106)
-ACTOR_PIPELINED = replace(
-    PIPELINED, name="actor-pipelined", title="actor message, pipelined", make=_actor_message, payload_bytes=106
-)
-
-
-def _argument() -> str:
-    return "x" * 100
-
-
-INVOCATION = replace(
-    UNARY, name="invocation", title="actor invocation, 64 in flight, one link", unit="invocation", make=_argument
-)
+ECHOES = {
+    "unary": partial(_unary, _SMALL, 64),
+    "one-by-one": partial(_unary, _SMALL, 1),
+    "3mb": partial(_unary, _SMALL * 30_000, 1),
+    "text": partial(_unary, _TEXT, 16),
+    "ping-pong": _ping_pong,
+    "pipelined": _pipelined,
+}
+"""The workloads of a :class:`Connection`."""
+SHARED = {
+    **ECHOES,
+    "string": partial(_unary, "x" * 100, 16),
+    "one-string": partial(_unary, "x" * 100, 1),
+    "one-thread": partial(_blocking, 1),
+    "threads": partial(_blocking, 8),
+}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import random
 import subprocess
-import sys
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -16,9 +15,6 @@ import anyio
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings
 
 Stub = TypeVar("Stub")
-
-WARM_UP: Final = 10.0 if sys.implementation.name == "pypy" else 0.5
-"""Seconds until the first calls have connected, and an interpreter with a JIT has compiled nearly all of the code."""
 
 _SETTINGS: Final = ChannelSettings(connect_timeout=2.0, backoff=BackoffPolicy(initial=0.02, multiplier=1.0))
 

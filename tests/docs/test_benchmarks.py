@@ -1,39 +1,32 @@
-"""The benchmark page, and the figures that the README takes from it."""
+"""The benchmark page and the README's table, which are generated from the samples."""
 
 import json
-from pathlib import Path
 
 import pytest
-from benchmarks.page import PAGE, write_section
-from benchmarks.tables import TABLES
+from benchmarks import page
+from benchmarks.command import DATA, PAGE, ROOT
+from benchmarks.sections import SECTIONS
 
 pytestmark = pytest.mark.once
 
-ROOT = Path(__file__).parents[2]
+
+def test_benchmark_page_and_readme_show_the_stored_samples():
+    data, readme = json.loads((ROOT / DATA).read_text("utf-8")), (ROOT / "README.md").read_text("utf-8")
+    assert page.benchmarks(data) == (ROOT / PAGE).read_text("utf-8")
+    assert page.readme(data, readme) == readme
+    assert {name for name, samples in data["sections"].items() if samples} == set(SECTIONS) == set(page.TABLES)
 
 
-def test_writing_a_benchmark_section_keeps_the_other_sections(tmp_path):
-    page = tmp_path / "page.md"
-    write_section("a", "# A\n\nold\n", page)
-    write_section("b", "# B\n", page)
-    write_section("a", "# A\n\nnew\n", page)
-    assert (
-        page.read_text("utf-8") == "\n<!-- a -->\n\n## A\n\nnew\n\n<!-- /a -->\n\n<!-- b -->\n\n## B\n\n<!-- /b -->\n"
-    )
+def test_benchmark_ratio_is_the_median_of_the_ratios_within_each_round():
+    samples = {"theirs": {"one": {"rate": [1000, 2345, 4000]}}, "ours": {"one": {"rate": [500, 4690, 1000]}}}
+    assert page.section("raft", samples).splitlines()[-2:] == ["|theirs|2,340|–|", "|ours|0.50×|–|"]
 
 
-def test_every_benchmark_table_has_a_section_on_the_page():
-    text = PAGE.read_text("utf-8")
-    assert [name for name in [*TABLES, "codec", "durable", "scale"] if f"<!-- /{name} -->" not in text] == []
+def test_durable_calls_are_compared_with_the_slower_baseline_of_each_round():
+    rates = {"bare": [1000, 4000, 4000], "stateless": [2000] * 3, "durable": [500, 1000, 400]}
+    text = page.section("durable", {"S": {work: {"rate": values} for work, values in rates.items()}})
+    assert text.endswith("|S|4,000|2,000|500|0.50|\n")
 
 
-def test_readme_figures_are_those_of_the_last_run():
-    cells = json.loads((ROOT / "docs" / "bench" / "latest.json").read_text("utf-8"))["cells"]
-    peers = ("orbit_net/asyncio", "grpclib", "grpcio aio")
-    figures = [
-        "{client:.0f} / {server:.0f} µs".format(**cell["cpu_us"])
-        for cell in cells
-        if cell["workload"] in ("unary", "one-by-one") and cell["peer"] in peers
-    ]
-    assert len(figures) == 6
-    assert [figure for figure in figures if figure not in (ROOT / "README.md").read_text("utf-8")] == []
+def test_benchmark_section_without_samples_is_left_out():
+    assert page.section("raft", {}) == ""

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 import grpc
 
 from ..echo import SERVICE, UNARY
-from .grpcio_ import _OPTIONS
 
 _WORKERS = 10  # as in gRPC's examples
 
@@ -27,5 +26,5 @@ async def serve() -> AsyncGenerator[str, None]:
 
 @asynccontextmanager
 async def connect(address: str) -> AsyncGenerator[Callable[[bytes], bytes], None]:
-    with grpc.insecure_channel(address, options=_OPTIONS) as channel:
+    with grpc.insecure_channel(address) as channel:
         yield channel.unary_unary(UNARY)

@@ -1,13 +1,13 @@
-"""orbit_net without observers, with metrics, and with tracing.
+"""orbit_net with metrics, and with tracing.
 
-Each call has its own trace, as in a server's handlers, so the trace header differs every time. All rows include the
+Each call has its own trace, as in a server's handlers, so the trace header differs every time. Tracing includes the
 application's cost of creating a context with a span.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager
 from random import getrandbits
 from typing import Any
 
@@ -25,9 +25,10 @@ _EMPTY = Context()
 
 
 class Observed:
-    """The echo service of a program that has ``observe()`` around it, and whose traces are ``sampled`` or not."""
+    """The echo service inside ``observe()``. Its traces are ``sampled`` or not; None for calls without a trace."""
 
-    def __init__(self, observe: Callable[[], AbstractContextManager[Any]], *, sampled: bool = False) -> None:
+    def __init__(self, observe: Callable[[], AbstractContextManager[Any]], *, sampled: bool | None = False) -> None:
+        self._traced = sampled is not None
         self._observe = observe
         self._flags = TraceFlags(TraceFlags.SAMPLED if sampled else TraceFlags.DEFAULT)
 
@@ -50,10 +51,9 @@ class Observed:
                     finally:
                         detach(token)
 
-                yield Connection(unary, connection.stream)
+                yield Connection(unary, connection.stream) if self._traced else connection
 
 
-NOTHING = Observed(nullcontext)
-METRICS = Observed(Metrics)
+METRICS = Observed(Metrics, sampled=None)
 NOT_SAMPLED = Observed(lambda: Traces(TracerProvider()))
 SAMPLED = Observed(lambda: Traces(TracerProvider()), sampled=True)

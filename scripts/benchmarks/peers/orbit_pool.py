@@ -33,5 +33,4 @@ class _Pool:
             yield Connection(stub.unary)
 
 
-ONE = _Pool(1)
 TEN = _Pool(10)

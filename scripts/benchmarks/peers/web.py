@@ -1,8 +1,8 @@
-"""Servers of a unary Connect method that echoes JSON, for h2load. Its message is ``google.protobuf.Mixin``."""
+"""A unary Connect method over HTTP/1.1, without compression. It echoes a ``google.protobuf.Mixin``."""
 
 import threading
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
@@ -10,54 +10,71 @@ from typing import Any
 
 import anyio
 import anyio.to_thread
+from grpclib.const import Cardinality, Handler
 
-from ..echo import SERVICE, UNARY
+from orbit_net import message
+from orbit_net.client import Channel, Stub
+from orbit_net.server import Server, Service
+
+from ..echo import SERVICE, UNARY, Connection
+
+
+@dataclass(eq=False, repr=False)
+class Mixin(message.Message):
+    name: str = message.field(1, "string")
+    root: str = message.field(2, "string")
 
 
 async def _echo(request: Any, context: Any = None) -> Any:
     return request
 
 
+class _Echo(Service):
+    def __mapping__(self) -> dict[str, Handler]:
+        return {UNARY: Handler(self._unary_unary(_echo), Cardinality.UNARY_UNARY, Mixin, Mixin)}
+
+
+class _Stub(Stub):
+    async def unary(self, text: str) -> str:
+        return (await self._unary_unary(UNARY, Mixin(name=text), Mixin)).name
+
+
 @asynccontextmanager
 async def _serve() -> AsyncGenerator[str, None]:
-    from grpclib.const import Cardinality, Handler
-
-    from orbit_net import message
-    from orbit_net.server import Server, Service
-
-    @dataclass(eq=False, repr=False)
-    class Mixin(message.Message):
-        name: str = message.field(1, "string")
-        root: str = message.field(2, "string")
-
-    class Echo(Service):
-        def __mapping__(self) -> dict[str, Handler]:
-            return {UNARY: Handler(self._unary_unary(_echo), Cardinality.UNARY_UNARY, Mixin, Mixin)}
-
-    async with Server([Echo()], web=True) as server:
+    async with Server([_Echo()], web=True) as server:
         yield (await server.listen("127.0.0.1:0"))[0]
 
 
 @asynccontextmanager
-async def _serve_connectrpc(http: str, loop: str) -> AsyncGenerator[str, None]:
-    import uvicorn
+async def _connect(address: str) -> AsyncGenerator[Connection, None]:
+    async with Channel(f"http://{address}", protocol="connect") as channel:
+        yield Connection(_Stub(channel).unary)
+
+
+def _method() -> Any:
     from connectrpc.method import IdempotencyLevel, MethodInfo, StreamType
+    from protobuf.wkt.google.protobuf import api_pb
+
+    return MethodInfo(
+        name=UNARY.rpartition("/")[2],
+        service_name=SERVICE,
+        input=api_pb.Mixin,
+        output=api_pb.Mixin,
+        stream_type=StreamType.UNARY,
+        idempotency_level=IdempotencyLevel.UNKNOWN,
+    )
+
+
+@asynccontextmanager
+async def _serve_connectrpc() -> AsyncGenerator[str, None]:
+    import uvicorn
     from connectrpc.server import ConnectASGIApplication, Endpoint
-    from protobuf.wkt.google.protobuf.api_pb import Mixin
 
     class Application(ConnectASGIApplication):
         path = f"/{SERVICE}"
 
-    method = MethodInfo(
-        name=UNARY.rpartition("/")[2],
-        service_name=SERVICE,
-        input=Mixin,
-        output=Mixin,
-        stream_type=StreamType.UNARY,
-        idempotency_level=IdempotencyLevel.UNKNOWN,
-    )
-    application = Application(service=object(), endpoints=lambda _: {UNARY: Endpoint.unary(method, _echo)})
-    config = uvicorn.Config(application, port=0, http=http, loop=loop, access_log=False, log_level="warning")
+    application = Application(service=object(), endpoints=lambda _: {UNARY: Endpoint.unary(_method(), _echo)})
+    config = uvicorn.Config(application, port=0, http="httptools", loop="uvloop", access_log=False, log_level="warning")
     server = uvicorn.Server(config)
     # uvicorn chooses its event loop. The worker's own loop sleeps during a measurement.
     thread = threading.Thread(target=server.run, daemon=True)
@@ -69,12 +86,19 @@ async def _serve_connectrpc(http: str, loop: str) -> AsyncGenerator[str, None]:
     await anyio.to_thread.run_sync(thread.join)
 
 
-def _runtime(serve: Any, protocol: str) -> SimpleNamespace:
-    """The "connection" is h2load's name of the protocol and the address."""
-    return SimpleNamespace(serve=serve, connect=lambda address: nullcontext(f"{protocol} {address}"))
+@asynccontextmanager
+async def _connect_connectrpc(address: str, *, json: bool) -> AsyncGenerator[Connection, None]:
+    from connectrpc.client import ConnectClient
+    from connectrpc.codec import proto_json_codec
+
+    async def unary(text: str) -> str:
+        return (await client.execute_unary(request=method.input(name=text), method=method)).name
+
+    method, codec = _method(), proto_json_codec() if json else None
+    async with ConnectClient(f"http://{address}", codec=codec, accept_compression=(), send_compression=None) as client:
+        yield Connection(unary)
 
 
-HTTP1 = _runtime(_serve, "http/1.1")
-HTTP2 = _runtime(_serve, "h2c")
-H11 = _runtime(partial(_serve_connectrpc, "h11", "asyncio"), "http/1.1")
-HTTPTOOLS = _runtime(partial(_serve_connectrpc, "httptools", "uvloop"), "http/1.1")
+OURS = SimpleNamespace(serve=_serve, connect=_connect)
+CONNECTRPC = SimpleNamespace(serve=_serve_connectrpc, connect=partial(_connect_connectrpc, json=True))
+CONNECTRPC_BINARY = SimpleNamespace(connect=partial(_connect_connectrpc, json=False))

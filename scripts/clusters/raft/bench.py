@@ -1,111 +1,70 @@
-"""Raft benchmark: throughput, latency and CPU time per proposal on three nodes."""
+"""The Raft benchmark: durable writes to the leader of three nodes, ours or etcd's."""
 
 from __future__ import annotations
 
-import os
-import platform
+import random
+import subprocess
 import tempfile
-import time
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
-from statistics import median
 
 import anyio
-from benchmarks.machine import this_machine, time_of_day
-from benchmarks.page import write_section
+from benchmarks.processes import Missing
+from benchmarks.workloads import Workloads, repeat
 
-from clusters.etcd import find_etcd
-from clusters.processes import WARM_UP, cpu_seconds
+from clusters.etcd import etcd_command, find_etcd
+from clusters.processes import Processes, cpu_seconds
 from clusters.raft.cluster import Cluster
-from clusters.raft.etcd import Etcd
+from orbit_net.client import Channel
+from orbit_net.errors import RpcError
+from orbit_net.proto.etcdserverpb import PutRequest, StatusRequest
+from orbit_net.proto.etcdserverpb.services import KvStub, MaintenanceStub
 
 _VALUE = "x" * 100
-_ROUNDS = 3
-_ETCD = "etcd, durable"
-_HEAD = "| cluster | clients | proposals/s | against etcd | p50 ms | p99 ms | CPU µs per entry, three nodes |"
-_TEXT = """# Raft on {python}
 
-Three nodes and a Python client, one process each on one machine, with 100-byte values. *Durable* syncs the log
-before an entry counts. Measured by `make bench-raft`: the median of {rounds} interleaved rounds of {seconds:g} s a row.
-{machine}. {date}, at an initial load average of {load:.1f}.
-"""
-
-Samples = dict[tuple[str, int], list[tuple[float, float, float, float]]]
-"""By cluster and number of clients: the rate, p50, p99 and CPU time of each round."""
-Put = Callable[[str, str], Awaitable[object]]
+Started = tuple[Callable[[int], Awaitable[object]], Processes]
 
 
-async def bench(seconds: float, output: Path | None) -> None:
-    """Print the table."""
-    python, load, date = platform.python_implementation(), os.getloadavg()[0], time_of_day()
-    samples: Samples = defaultdict(list)
-    for _ in range(_ROUNDS):
-        await _round(seconds, samples)
-    text = _TEXT.format(python=python, rounds=_ROUNDS, seconds=seconds, machine=this_machine(), date=date, load=load)
-    lines = [text, _HEAD, "|---|--:|--:|--:|--:|--:|--:|"]
-    medians = {key: [median(column) for column in zip(*rounds, strict=True)] for key, rounds in samples.items()}
-    for (kind, clients), (rate, p50, p99, cpu) in medians.items():
-        ratio = f"{rate / medians[_ETCD, clients][0]:.2f}" if (_ETCD, clients) in medians else "–"
-        lines.append(f"| {kind} | {clients} | {rate:,.0f} | {ratio} | {p50:.1f} | {p99:.1f} | {cpu:,.0f} |")
-    if find_etcd() is None:
-        lines.append("\nThere is no etcd here; `apt-get install etcd-server` adds it to the table.")
-    print(*lines, sep="\n")
-    if output is not None:
-        write_section(f"raft-{python.lower()}", "\n".join(lines), output)
+@asynccontextmanager
+async def connect(kind: str) -> AsyncGenerator[Workloads, None]:
+    """Start etcd, or our nodes on the event loop ``kind``. The CPU time is that of the three nodes."""
+    async with AsyncExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        put, processes = await (_etcd(folder, stack) if kind == "etcd" else _ours(kind, folder, stack))
+        cpu = partial(cpu_seconds, processes.pids)
+        yield {"one": partial(repeat, put, 1, cpu=cpu), "many": partial(repeat, put, 64, cpu=cpu)}
 
 
-async def _round(seconds: float, samples: Samples) -> None:
-    for backend in ("asyncio", "trio"):
-        for durable in (False, True):
-            with tempfile.TemporaryDirectory() as directory:
-                path = Path(directory) if durable else None
-                async with Cluster(3, path, backend) as cluster:
-                    await _warm_up(cluster)
-                    kind = f"orbit_net, {backend}, {'durable' if durable else 'in memory'}"
-                    await _measure(kind, cluster.put, cluster.processes.pids, seconds, samples)
-    if (binary := find_etcd()) is not None:
-        with tempfile.TemporaryDirectory() as directory:
-            async with Etcd(binary, Path(directory)) as etcd:
-                await _load(etcd.put, 8, WARM_UP)
-                await _measure(_ETCD, etcd.put, etcd.processes.pids, seconds, samples)
+async def _ours(loop: str, folder: Path, stack: AsyncExitStack) -> Started:
+    async def put(number: int) -> None:
+        while not await cluster.put(f"key-{number}", _VALUE):
+            pass  # a write with an unknown outcome does not count
+
+    cluster = await stack.enter_async_context(Cluster(3, folder, loop))
+    return put, cluster.processes
 
 
-async def _warm_up(cluster: Cluster) -> None:
-    """Write until the leader is stable. JIT warm-up can cause elections."""
-
-    async def put(key: str, value: str) -> None:
-        await cluster.put(key, value)  # whatever becomes of it
-
-    before = -1
-    while before != (before := await cluster.term()):
-        await _load(put, 8, WARM_UP)
-
-
-async def _measure(kind: str, put: Put, pids: Sequence[int], seconds: float, samples: Samples) -> None:
-    for clients in (1, 64):
-        before = cpu_seconds(pids)
-        started = time.perf_counter()
-        latencies = sorted(await _load(put, clients, seconds))
-        elapsed = time.perf_counter() - started
-        count = len(latencies)
-        cpu = (cpu_seconds(pids) - before) / count * 1e6
-        p50, p99 = (latencies[int(count * share)] * 1e3 for share in (0.5, 0.99))
-        samples[kind, clients].append((count / elapsed, p50, p99, cpu))
+async def _etcd(folder: Path, stack: AsyncExitStack) -> Started:
+    if (binary := find_etcd()) is None:
+        raise Missing("etcd is not installed")
+    net = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}"
+    hosts = {f"e{number}": f"{net}.{number}" for number in (1, 2, 3)}
+    peers, processes = {name: f"{host}:2380" for name, host in hosts.items()}, stack.enter_context(Processes())
+    for name, host in hosts.items():
+        command = etcd_command(binary, name, folder / name, f"{host}:2379", peers)
+        processes.start(name, command, output=subprocess.DEVNULL)
+    stub = KvStub(await _leader([await stack.enter_async_context(Channel(f"{host}:2379")) for host in hosts.values()]))
+    return lambda number: stub.put(PutRequest(key=b"key-%d" % number, value=_VALUE.encode()), timeout=3.0), processes
 
 
-async def _load(put: Put, clients: int, seconds: float) -> list[float]:
-    """Run ``clients`` tasks that each write sequentially; return the latencies in seconds."""
-    latencies: list[float] = []
-    end = time.perf_counter() + seconds
-
-    async def client(number: int) -> None:
-        while (started := time.perf_counter()) < end:
-            if await put(f"key-{number}", _VALUE) is False:
-                raise RuntimeError("the outcome of a proposal is unknown; is the machine overloaded?")
-            latencies.append(time.perf_counter() - started)
-
-    async with anyio.create_task_group() as tasks:
-        for number in range(clients):
-            tasks.start_soon(client, number)
-    return latencies
+async def _leader(channels: list[Channel]) -> Channel:
+    with anyio.fail_after(30):
+        while True:
+            for channel in channels:
+                with suppress(RpcError):
+                    status = await MaintenanceStub(channel).status(StatusRequest())
+                    if status.leader == status.header.member_id:
+                        return channel
+            await anyio.sleep(0.1)

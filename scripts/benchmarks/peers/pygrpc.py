@@ -1,22 +1,19 @@
-"""Servers for the load generator h2load. Their "connection" is just the address."""
+"""The server of pygrpc-native."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, nullcontext
-from types import SimpleNamespace
+from contextlib import asynccontextmanager
+
+import grpc
+import pygrpc_native.aio
 
 from ..echo import SERVICE, UNARY
-from . import orbit
+from .grpcio_ import _unary
 
 
 @asynccontextmanager
-async def _serve_native() -> AsyncGenerator[str, None]:
-    import grpc
-    import pygrpc_native.aio
-
-    from .grpcio_ import _unary
-
+async def serve() -> AsyncGenerator[str, None]:
     server = pygrpc_native.aio.server()
     # Only registered handlers are served by its Rust code.
     methods = {UNARY.rpartition("/")[2]: grpc.unary_unary_rpc_method_handler(_unary)}
@@ -25,7 +22,3 @@ async def _serve_native() -> AsyncGenerator[str, None]:
     await server.start()
     yield f"127.0.0.1:{port}"
     await server.stop(grace=None)
-
-
-ORBIT = SimpleNamespace(serve=orbit.serve, connect=nullcontext)
-NATIVE = SimpleNamespace(serve=_serve_native, connect=nullcontext)

@@ -1,0 +1,171 @@
+"""Calls as programs make them, with the code that is generated from shop.proto.
+
+The server builds each reply and the client reads every field, so that a lazy decoder pays for what a program uses.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+from ..workloads import Workloads, check, repeat
+
+_ROWS = [
+    (f"order-{n:08}", f"customers/{n % 100 * 7919}", n % 100 * 131, datetime(2026, 1, 1, 12, n % 60, tzinfo=UTC))
+    for n in range(1_000)
+]
+_FLOATS = [n / 7 for n in range(1_536)]
+_TOKEN = "Bearer " + "eyJhbGciOiJSUzI1NiJ9" * 30
+_LIST, _EMBED = "/shop.Shop/List", "/shop.Shop/Embed"
+
+
+class _Handlers:
+    """The methods of the service, for the message classes of the module ``shop``."""
+
+    def __init__(self, shop: Any, paid: Any) -> None:
+        self._shop, self._paid = shop, paid
+
+    async def list(self, query: Any, context: Any = None) -> Any:
+        order, money, paid = self._shop.Order, self._shop.Money, self._paid
+        orders = [
+            order(
+                id=name,
+                customer=customer,
+                state=paid,
+                total=money(currency="EUR", units=units),
+                created=created,
+                tags=["a", "bc"],
+                labels={"k": "v"},
+            )
+            for name, customer, units, created in _ROWS[: query.page_size]
+        ]
+        return self._shop.Page(orders=orders, next="x")
+
+    async def embed(self, query: Any, context: Any = None) -> Any:
+        return self._shop.Vectors(vectors=[self._shop.Vector(values=_FLOATS) for _ in range(query.page_size)])
+
+
+def _workloads(query: Any, list_orders: Any, embed: Any, *, pb2: bool) -> Workloads:
+    def call(method: Any, size: int) -> Any:
+        trace, span = os.urandom(24).hex(" ", -16).split()
+        metadata = (("authorization", _TOKEN), ("x-request-id", trace), ("traceparent", f"00-{trace}-{span}-01"))
+        return method(query(parent="shops/1", page_size=size, filter="state=PAID"), timeout=30, metadata=metadata)
+
+    async def rows(size: int, _: int) -> None:
+        read = [
+            (
+                order.id,
+                order.customer,
+                order.state,
+                order.total.currency,
+                order.total.units,
+                order.created.ToDatetime() if pb2 else order.created,
+                list(order.tags),
+                order.labels["k"],
+            )
+            for order in (await call(list_orders, size)).orders
+        ]
+        check(len(read), size)
+
+    async def vectors(_: int) -> None:
+        check(len([list(vector.values) for vector in (await call(embed, 16)).vectors]), 16)
+
+    callers = {1: 32, 20: 32, 100: 8, 1_000: 2}
+    return {
+        "one-row": partial(repeat, partial(rows, 1), 1),
+        **{f"rows-{size}": partial(repeat, partial(rows, size), callers[size]) for size in callers},
+        "vectors": partial(repeat, vectors, 8),
+    }
+
+
+@asynccontextmanager
+async def _serve_ours() -> AsyncGenerator[str, None]:
+    from ours import shop
+    from ours.shop.services import ShopBase
+
+    from orbit_net.server import Server
+
+    class Shop(_Handlers, ShopBase):
+        pass
+
+    async with Server([Shop(shop, shop.State.PAID)]) as server:
+        yield (await server.listen("127.0.0.1:0"))[0]
+
+
+@asynccontextmanager
+async def _connect_ours(address: str) -> AsyncGenerator[Workloads, None]:
+    from ours.shop import Query
+    from ours.shop.services import ShopStub
+
+    from orbit_net.client import Channel
+
+    async with Channel(address) as channel:
+        stub = ShopStub(channel)
+        yield _workloads(Query, stub.list, stub.embed, pb2=False)
+
+
+@asynccontextmanager
+async def _serve_pb2() -> AsyncGenerator[str, None]:
+    import shop_pb2 as shop
+    from grpclib.const import Cardinality, Handler
+
+    from orbit_net.server import Server, Service
+
+    class Shop(_Handlers, Service):
+        def __mapping__(self) -> dict[str, Handler]:
+            return {
+                path: Handler(self._unary_unary(method), Cardinality.UNARY_UNARY, shop.Query, reply)
+                for path, method, reply in ((_LIST, self.list, shop.Page), (_EMBED, self.embed, shop.Vectors))
+            }
+
+    async with Server([Shop(shop, shop.STATE_PAID)]) as server:
+        yield (await server.listen("127.0.0.1:0"))[0]
+
+
+@asynccontextmanager
+async def _connect_pb2(address: str) -> AsyncGenerator[Workloads, None]:
+    import shop_pb2 as shop
+
+    from orbit_net.client import Channel, Stub
+
+    def method(path: str, reply: type) -> Any:
+        return lambda query, **options: stub._unary_unary(path, query, reply, **options)
+
+    async with Channel(address) as channel:
+        stub = Stub(channel)
+        yield _workloads(shop.Query, method(_LIST, shop.Page), method(_EMBED, shop.Vectors), pb2=True)
+
+
+@asynccontextmanager
+async def _serve_grpcio() -> AsyncGenerator[str, None]:
+    import grpc
+    import shop_pb2 as shop
+    from shop_pb2_grpc import add_ShopServicer_to_server
+
+    handlers, server = _Handlers(shop, shop.STATE_PAID), grpc.aio.server()
+    add_ShopServicer_to_server(SimpleNamespace(List=handlers.list, Embed=handlers.embed), server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    yield f"127.0.0.1:{port}"
+    await server.stop(grace=None)
+
+
+@asynccontextmanager
+async def _connect_grpcio(address: str) -> AsyncGenerator[Workloads, None]:
+    import grpc
+    from shop_pb2 import Query
+    from shop_pb2_grpc import ShopStub
+
+    async with grpc.aio.insecure_channel(address) as channel:
+        stub = ShopStub(channel)
+        yield _workloads(Query, stub.List, stub.Embed, pb2=True)
+
+
+OURS = SimpleNamespace(serve=_serve_ours, connect=_connect_ours)
+PB2 = SimpleNamespace(serve=_serve_pb2, connect=_connect_pb2)
+GRPCIO = SimpleNamespace(serve=_serve_grpcio, connect=_connect_grpcio)

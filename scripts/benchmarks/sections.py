@@ -1,0 +1,128 @@
+"""The peers and workloads that are measured together. The labels are those of the page's rows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """A client and its server. Each is ``module`` or ``module:NAME``, in ``peers`` unless it has a dot."""
+
+    label: str
+    client: str
+    server: str | None = None
+    """By default the same program as the client."""
+    argument: str | None = None
+    """Replaces the address, for a client that starts its own servers."""
+    loop: str = "asyncio"
+    server_loop: str | None = None
+    adapter: bool = False
+    pure: bool = False
+    """Run google.protobuf in pure Python."""
+    pypy: bool = False
+    only: Sequence[str] = ()
+    """Replaces the section's workloads."""
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    workloads: Sequence[str]
+    peers: Sequence[Peer]
+    stretch: float = 1
+    """Multiplies the length of a sample."""
+    timed: bool = True
+    """If not, one round is enough, and the peers run concurrently."""
+
+
+def _loops(label: str, client: str, **fields: Any) -> list[Peer]:
+    return [Peer(f"{label}, {loop}", client, loop=loop, **fields) for loop in ("asyncio", "trio")]
+
+
+_TYPICAL = ("one-row", "rows-1", "rows-20", "rows-100", "rows-1000", "vectors")
+_UNARY = ("one-by-one", "unary")
+_PB2 = [
+    Peer("grpcio", "typical:GRPCIO"),
+    *_loops("adapter", "typical:GRPCIO", adapter=True),
+    *_loops("`_pb2`", "typical:PB2"),
+]
+_STORES = ("SQLite", "key space", "etcd", "PostgreSQL")
+
+SECTIONS = {
+    "typical": Section(
+        _TYPICAL,
+        [_PB2[0], *_loops("orbit_net", "typical:OURS"), Peer("orbit_net, PyPy", "typical:OURS", pypy=True), *_PB2[1:]],
+    ),
+    "pure": Section(_TYPICAL[1:], [replace(peer, pure=True) for peer in _PB2]),
+    "raw": Section(
+        (*_UNARY, "3mb", "ping-pong", "pipelined"),
+        [
+            Peer("grpcio", "grpcio_"),
+            *_loops("orbit_net", "orbit"),
+            *_loops("adapter", "grpcio_", adapter=True),
+            Peer("grpclib", "grpclib_"),
+            Peer("pygrpc-native", "orbit", "pygrpc", only=_UNARY),
+        ],
+    ),
+    "options": Section(
+        ("unary",),
+        [
+            Peer("none", "orbit", only=("unary", "text")),
+            Peer("TLS", "orbit_tls"),
+            Peer("gzip", "orbit_gzip", only=("text",)),
+            Peer("pool of 10 connections", "orbit_pool:TEN"),
+            Peer("metrics", "orbit_observed:METRICS"),
+            Peer("traces, not sampled", "orbit_observed:NOT_SAMPLED"),
+            Peer("traces, sampled", "orbit_observed:SAMPLED"),
+        ],
+    ),
+    "blocking": Section(
+        ("one-thread", "threads"),
+        [
+            Peer("grpcio", "grpcio_blocking"),
+            Peer("orbit_net", "orbit_blocking"),
+            Peer("adapter", "grpcio_blocking", adapter=True),
+        ],
+    ),
+    "start": Section(
+        ("start",), [Peer(name, f"start:{name.upper()}", "orbit") for name in ("grpcio", "orbit_net", "adapter")]
+    ),
+    "web-server": Section(
+        ("one-string", "string"),
+        [
+            Peer("connectrpc", "web:CONNECTRPC"),
+            *(
+                Peer(f"orbit_net, {loop}", "web:CONNECTRPC", "web:OURS", server_loop=loop)
+                for loop in ("asyncio", "trio")
+            ),
+        ],
+    ),
+    "web-client": Section(
+        ("one-string", "string"),
+        [
+            Peer("connectrpc", "web:CONNECTRPC_BINARY", "web:OURS"),
+            *_loops("orbit_net", "web:OURS", server_loop="asyncio"),
+        ],
+    ),
+    "memory": Section(("idle",), _loops("orbit_net", "memory"), stretch=75, timed=False),
+    "durable": Section(
+        ("bare", "stateless", "durable"),
+        [peer for store in _STORES for peer in _loops(store, "durable", argument=store)],
+    ),
+    "activation": Section(
+        ("one", "many"),
+        [peer for kind in ("durable", "stateless") for peer in _loops(kind, "activation", argument=kind)],
+        stretch=2,
+    ),
+    "raft": Section(
+        ("one", "many"),
+        [
+            Peer("etcd", "clusters.raft.bench", argument="etcd"),
+            *(Peer(f"orbit_net, {loop}", "clusters.raft.bench", argument=loop) for loop in ("asyncio", "trio")),
+        ],
+        stretch=3,
+    ),
+    "transactions": Section(("one", "many"), _loops("orbit_net", "clusters.transactions.bench", argument="2")),
+}

@@ -1,0 +1,52 @@
+"""The benchmark's command, on a copy of the files that it writes."""
+
+import json
+import shutil
+import sys
+
+import pytest
+from benchmarks import command
+from benchmarks.command import DATA, PAGE, ROOT, main
+from benchmarks.sections import Peer, Section
+
+pytestmark = [
+    pytest.mark.once,
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="not applicable: the benchmark runs on Linux"),
+]
+
+
+@pytest.fixture
+def root(tmp_path):
+    for name in (DATA, PAGE, "README.md"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    return tmp_path
+
+
+def test_failing_benchmark_peer_loses_only_its_own_samples(root, monkeypatch):
+    peers = [Peer("no start", "absent"), Peer("no sample", "orbit", only=["absent"]), Peer("good", "orbit")]
+    durable = Section(["bare", "stateless", "durable"], [Peer("store", "durable", argument="SQLite")])
+    monkeypatch.setattr(command, "SECTIONS", {"raw": Section(["unary", "pipelined"], peers), "durable": durable})
+    assert main(["--quick", "--write"], root) == 1
+    sections = json.loads((root / DATA).read_text("utf-8"))["sections"]
+    assert {name: list(samples) for name, samples in sections.items()} == {"raw": ["good"], "durable": ["store"]}
+    assert sections["raw"]["good"]["unary"]["server_us"][0] > 0
+    assert "|store|" in (root / PAGE).read_text("utf-8")
+
+
+def test_benchmark_page_is_rendered_without_measuring(root, monkeypatch):
+    monkeypatch.delattr(command, "measure")
+    (root / PAGE).unlink()
+    assert main(["--render"], root) == 0
+    assert (root / PAGE).read_bytes() == (ROOT / PAGE).read_bytes()
+
+
+@pytest.mark.parametrize("write", [False, True])
+def test_partial_benchmark_replaces_its_section_only_on_request(root, monkeypatch, write):
+    monkeypatch.setattr(command, "measure", lambda *_: ({}, []))
+    expected = json.loads((root / DATA).read_text("utf-8"))
+    if write:
+        expected["sections"]["raft"] = {}
+    assert main(["--only", "raft", *["--write"] * write], root) == 0
+    assert json.loads((root / DATA).read_text("utf-8")) == expected
