@@ -20,7 +20,7 @@ _HEAD = """\
 `make bench` generates this page from one run, and keeps the samples in `docs/bench/samples.json`.
 This run: {date}, Linux on {machine}; {versions}.
 
-Client and server are separate processes on one machine, joined by loopback TCP. After a warm-up, the rows of a table
+Client and server are separate processes on one machine, joined by loopback TCP. After a warm-up, the compared cases
 take turns in {rounds} rounds of at least {seconds:g} s each. Figures are medians, and ratios are taken within each
 round. Small differences are noise.
 
@@ -113,7 +113,7 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         {
             "one at a time": _relative("one-by-one"),
             "64 in flight": _relative("unary"),
-            "their calls/s": _rate("unary"),
+            "calls/s at 64": _rate("unary"),
             "3 MB": _relative("3mb", unit=" ms", per=1_000),
             "stream, ping-pong": _relative("ping-pong"),
             "stream, pipelined": _relative("pipelined"),

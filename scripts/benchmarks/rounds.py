@@ -82,10 +82,11 @@ def measure(section: Section, plan: Plan, log: Callable[[str], None]) -> tuple[S
             for name, value in figures.items() if warm else ():
                 samples[peer.label].setdefault(work, {}).setdefault(name, []).append(round(value, 1))
 
-    with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
-        list(pool.map(partial(attempt, start), section.peers))
-        each, rounds = (map, plan.rounds) if section.timed else (pool.map, 1)
-        for number in range(rounds + 1):
-            for work in dict.fromkeys(work for peer in section.peers for work in peer.only or section.workloads):
-                list(each(partial(attempt, partial(sample, work, number > 0)), section.peers))
+    for peers in zip(section.peers) if section.apart else [section.peers]:
+        with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
+            list(pool.map(partial(attempt, start), peers))
+            each, rounds = (map, plan.rounds) if section.timed else (pool.map, 1)
+            for number in range(rounds + 1):
+                for work in dict.fromkeys(work for peer in peers for work in peer.only or section.workloads):
+                    list(each(partial(attempt, partial(sample, work, number > 0)), peers))
     return samples, failed

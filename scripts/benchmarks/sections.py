@@ -33,6 +33,8 @@ class Section:
     peers: Sequence[Peer]
     stretch: float = 1
     """Multiplies the length of a sample."""
+    apart: bool = False
+    """Run one peer at a time, for clusters that are compared only with themselves: idle nodes also take CPU time."""
     timed: bool = True
     """If not, one round is enough, and the peers run concurrently."""
 
@@ -110,11 +112,13 @@ SECTIONS = {
     "durable": Section(
         ("bare", "stateless", "durable"),
         [peer for store in _STORES for peer in _loops(store, "durable", argument=store)],
+        apart=True,
     ),
     "activation": Section(
         ("one", "many"),
         [peer for kind in ("durable", "stateless") for peer in _loops(kind, "activation", argument=kind)],
         stretch=2,
+        apart=True,
     ),
     "raft": Section(
         ("one", "many"),

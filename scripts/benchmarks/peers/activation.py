@@ -1,4 +1,4 @@
-"""The first and the second call of actors on three nodes with the Raft directory. The first node makes the calls."""
+"""The first and the second call of actors on three nodes with the Raft directory. A follower makes the calls."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 import socket
 import time
 from collections.abc import AsyncGenerator
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 from types import SimpleNamespace
@@ -14,6 +14,9 @@ from types import SimpleNamespace
 import anyio
 import sniffio
 from anyio import to_thread
+
+from orbit_net.errors import NotLeader, ProposalDropped
+from orbit_net.model import NodeId
 
 from ..processes import Worker
 from ..workloads import Figures, Workloads, repeat
@@ -45,6 +48,9 @@ async def connect(kind: str) -> AsyncGenerator[Workloads, None]:
 
     async def sample(callers: int, seconds: float) -> Figures:
         called = []
+        while node.raft.is_leader():
+            with suppress(NotLeader, ProposalDropped):
+                await node.raft.transfer_leadership(NodeId("b"))
 
         async def first(_: int) -> None:
             called.append(key := next(keys))
