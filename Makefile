@@ -177,15 +177,10 @@ coverage: .venv-full/group-integrations node-tools ## compare the branch coverag
 	sh scripts/coverage.sh $(BIN) $(PARALLEL)
 
 PYPY = $(wildcard .venv-pypy/bin/python)
-bench: .venv-full/group-bench ## compare calls with grpclib, grpcio and connectrpc; also on PyPy after make python-pypy
+bench: .venv-full/group-bench ## compare with grpcio, grpclib, connectrpc and etcd, and rewrite the benchmark page; also on PyPy after make python-pypy
 	$(BIN)/python scripts/bench.py $(if $(PYPY),--pypy $(PYPY))
 
-bench-raft bench-tx: OUTPUT = --output docs/reference/benchmarks.md
-bench-%: .venv-full/installed ## measure memory, scale, raft or tx
-	$(BIN)/python scripts/bench_$*.py $(OUTPUT)
-	$(if $(and $(PYPY),$(OUTPUT)),$(PYPY) scripts/bench_$*.py $(OUTPUT))
-
-profile: .venv-full/installed ## profile a call: WORK=unary, one-by-one, ping-pong, 1m-unary…
+profile: .venv-full/installed ## profile a call: WORK=unary, one-by-one, ping-pong, 3mb…
 	$(BIN)/python scripts/profile_calls.py $(or $(WORK),one-by-one)
 
 release: .venv-full/group-release ## build and check the distributions, and install them in empty environments
