@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import logging
-import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 
@@ -32,7 +31,7 @@ from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder
 from orbit_net._rpc.server.server import handlers_by_path
-from orbit_net._rpc.server.signals import SignalWatch, check_thread
+from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_thread
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
@@ -42,6 +41,7 @@ from orbit_net.server import Server
 from orbit_net.telemetry import Metrics
 
 if TYPE_CHECKING:
+    import signal
     from collections.abc import Callable, Collection, Sequence
 
     from orbit_net.interceptor import Interceptor
@@ -56,8 +56,6 @@ if TYPE_CHECKING:
 
 
 _log: Final = logging.getLogger("orbit_net.node")
-
-_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 @set_module("orbit_net.node")
@@ -332,7 +330,7 @@ class OrbitNode(Openable):
         self._check()
         await self._readiness.wait_stage(*stages)
 
-    async def run(self, *, signals: Collection[signal.Signals] = _SIGNALS) -> None:
+    async def run(self, *, signals: Collection[signal.Signals] = STOP_SIGNALS) -> None:
         """Serve until one of ``signals`` or an operator's drain request arrives, then shut down as :meth:`drain` does.
 
         A second signal cancels the open calls. If Raft has failed, its error is raised. Python delivers signals only to

@@ -11,6 +11,7 @@ import anyio.lowlevel
 from anyio import TypedAttributeProvider
 from anyio.abc import SocketAttribute
 
+from orbit_net._base.aio.overlapped import OverlappedAcceptor, running_proactor
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
@@ -40,7 +41,7 @@ _BACKOFF: Final = 0.1
 """Seconds to back off when the system is out of file descriptors or memory."""
 _STAND_IN_DELAY: Final = 0.1
 """Seconds that another worker gets to accept from its own socket before this one does."""
-_CLIENT_ERRORS: Final = frozenset({errno.ECONNABORTED, errno.ECONNRESET, errno.EPROTO})
+_CLIENT_ERRORS: Final = frozenset({errno.ECONNABORTED, errno.ECONNRESET, errno.ENOTCONN, errno.EPROTO})
 """Errors of a single connection, which need no backoff."""
 
 
@@ -108,24 +109,30 @@ class Acceptor:
         connection when it is cancelled or its socket is closed, and on asyncio its descriptor number may then be
         reused.
         """
+        proactor = running_proactor()
+        overlapped = OverlappedAcceptor(proactor, raw) if proactor else None
         try:
             with scope:
                 while True:
-                    await anyio.wait_readable(raw)
-                    if stands_in:
-                        await anyio.sleep(_STAND_IN_DELAY)
                     try:
-                        self._take_queue(tasks, raw, _BURST, serve)
+                        await (overlapped.wait() if overlapped else anyio.wait_readable(raw))
+                        if stands_in:
+                            await anyio.sleep(_STAND_IN_DELAY)
+                        self._take_queue(tasks, overlapped or raw, _BURST, serve)
                     except OSError as error:
                         await self._recover(error)
             if isinstance(listener, UnixListener):
                 listener.unlink()
             try:
+                if overlapped:
+                    await overlapped.settle()
                 # At most the backlog, or a steady stream of clients would keep the socket open.
-                self._take_queue(tasks, raw, 0 if stands_in else self._backlog, serve)
+                self._take_queue(tasks, overlapped or raw, 0 if stands_in else self._backlog, serve)
             except OSError as error:
                 _log.warning("failed to accept queued connections at shutdown: %s", error)
         finally:
+            if overlapped:
+                overlapped.close()
             raw.close()
             self.listening -= 1
             with anyio.CancelScope(shield=True):
@@ -133,7 +140,7 @@ class Acceptor:
             if listener not in self._accepting:
                 self._done()
 
-    def _take_queue(self, tasks: Tasks, raw: socket, limit: int, serve: Serve) -> None:
+    def _take_queue(self, tasks: Tasks, raw: socket | OverlappedAcceptor, limit: int, serve: Serve) -> None:
         for _ in range(limit):
             try:
                 accepted, address = raw.accept()

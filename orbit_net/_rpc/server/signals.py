@@ -1,4 +1,4 @@
-"""Graceful shutdown of a server on SIGTERM and SIGINT."""
+"""Graceful shutdown of a server on SIGTERM, SIGINT and Windows' Ctrl-Break."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import logging
 import signal
 import socket
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import anyio
@@ -14,6 +14,7 @@ import anyio
 from orbit_net._base.aio.backend import is_default_interrupt_handler, is_main_task
 from orbit_net._base.fork import call_in_child, close_in_child, reset_signal_in_child
 from orbit_net._base.validation import duration, invalid_argument
+from orbit_net._rpc.transport.socket_stream import read_waiter
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -23,7 +24,9 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.server")
 
-_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_CTRL_BREAK: Final[tuple[signal.Signals, ...]] = (signal.SIGBREAK,) if hasattr(signal, "SIGBREAK") else ()
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, *_CTRL_BREAK)
+"""On Windows no other process can send SIGTERM, and supervisors send Ctrl-Break instead."""
 _STARTED_IGNORING_SIGINT: Final = signal.getsignal(signal.SIGINT) == signal.SIG_IGN
 """Shell scripts start background jobs with SIGINT ignored. That is not the program's own choice."""
 
@@ -42,7 +45,7 @@ class StoppableServer(Protocol):
 
 
 async def stop_on_signals(
-    server: StoppableServer, *, grace: float | timedelta = 30.0, signals: Collection[signal.Signals] = _SIGNALS
+    server: StoppableServer, *, grace: float | timedelta = 30.0, signals: Collection[signal.Signals] = STOP_SIGNALS
 ) -> None:
     """Wait for one of ``signals``, then drain ``server`` for up to ``grace`` seconds.
 
@@ -124,7 +127,8 @@ def _default_signals() -> tuple[signal.Signals, ...]:
         return ()
     handler = _handler_of(signal.SIGINT)
     inherited = _STARTED_IGNORING_SIGINT and handler == signal.SIG_IGN
-    return _SIGNALS if inherited or is_default_interrupt_handler(handler) else (signal.SIGTERM,)
+    interrupt = (signal.SIGINT,) if inherited or is_default_interrupt_handler(handler) else ()
+    return (signal.SIGTERM, *interrupt, *(one for one in _CTRL_BREAK if _handler_of(one) == signal.SIG_DFL))
 
 
 _watches: Final[list[SignalWatch]] = []
@@ -216,7 +220,7 @@ class SignalWatch:
     async def wait(self) -> signal.Signals:
         """Wait for the next signal."""
         byte = 0
-        while not byte & _FROM_HANDLER:  # skip wakeup-fd bytes: the Python handler runs next
-            await anyio.wait_readable(self._reader)
-            byte = self._reader.recv(1)[0]
+        with closing(read_waiter(self._reader)) as reader:
+            while not byte & _FROM_HANDLER:  # skip wakeup-fd bytes: the Python handler runs next
+                [byte] = await reader.next(1)
         return signal.Signals(byte - _FROM_HANDLER)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import os
 import socket as _socket
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
+from orbit_net._base.aio.backend import running_loop
+from orbit_net._base.aio.overlapped import running_proactor
 from orbit_net._base.fork import close_in_child
+from orbit_net._base.system import WINDOWS
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
 from orbit_net._rpc.transport.happy_eyeballs import interleave, race
 from orbit_net._rpc.transport.socket import lookup, need_sockets, prepare_socket
@@ -74,19 +78,45 @@ async def _open(family: int, address: Any, tcp_keepalive: float | None) -> _sock
     close_in_child(raw)
     try:
         raw.setblocking(False)
-        while True:
-            try:
-                raw.connect(address)
-            except (BlockingIOError, InterruptedError):
-                if family not in (_socket.AF_INET, _socket.AF_INET6):
-                    await anyio.sleep(_PAUSE)
-                    continue
-                await anyio.wait_writable(raw)
-                code = raw.getsockopt(_socket.SOL_SOCKET, _socket.SO_ERROR)
-                if code:
-                    raise OSError(code, os.strerror(code)) from None
-            prepare_socket(raw, tcp_keepalive=tcp_keepalive)
-            return raw
+        if WINDOWS:
+            address = _windows_address(family, *address)
+        if running_proactor():
+            await running_loop().sock_connect(raw, address)
+        else:
+            await _connect(raw, address)
+        prepare_socket(raw, tcp_keepalive=tcp_keepalive)
     except BaseException:
         raw.close()
         raise
+    return raw
+
+
+def _windows_address(family: int, host: str, port: int) -> Any:
+    """Return the complete socket address, which ConnectEx needs. As elsewhere, a wildcard address means loopback."""
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
+    if "%" in host:
+        return _socket.getaddrinfo(host, port, family, flags=_socket.AI_NUMERICHOST)[0][4]
+    return (host, port) if family == _socket.AF_INET else (host, port, 0, 0)
+
+
+async def _connect(raw: _socket.socket, address: Any) -> None:
+    while True:
+        try:
+            raw.connect(address)
+        except (BlockingIOError, InterruptedError):
+            if raw.family not in (_socket.AF_INET, _socket.AF_INET6):
+                await anyio.sleep(_PAUSE)
+                continue
+            await anyio.wait_writable(raw)
+            code = raw.getsockopt(_socket.SOL_SOCKET, _socket.SO_ERROR)
+            if code:
+                raise _socket_error(code) from None
+        return
+
+
+def _socket_error(code: int) -> OSError:
+    if sys.platform == "win32":
+        from ctypes import WinError  # noqa: PLC0415 - os.strerror() does not know Winsock's codes
+
+        return WinError(code)
+    return OSError(code, os.strerror(code))

@@ -26,7 +26,7 @@ def describe_loss(error: BaseException) -> str:
         return str(error)  # already explained, by the TLS layer
     for cause in _causes(error):
         if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError) and cause.errno is not None:
-            if cause.errno in _RESET:
+            if cause.errno in _RESET or isinstance(cause, ConnectionResetError):  # the Proactor loop's has EINVAL
                 return "the connection was reset by the peer"
             return f"the connection was lost: {cause.strerror or os.strerror(cause.errno)}"
     return str(error) or "the connection was lost"

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from orbit_net._base.permissions import FILE
+from orbit_net._base.system import WINDOWS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,7 +20,7 @@ def memory_file(content: bytes) -> Iterator[str]:
     The path is that of an anonymous file in memory (Linux) or of a pipe (macOS). Where descriptors have no paths
     (Windows), it is a private temporary file that is overwritten and removed. Raises :class:`OSError` if that fails.
     """
-    for way in (_anonymous_file, _pipe):
+    for way in () if WINDOWS else (_anonymous_file, _pipe):
         with ExitStack() as stack:
             path = None
             with suppress(AttributeError, OSError):  # not available on this system

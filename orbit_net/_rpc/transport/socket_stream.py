@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket as _socket
-import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -12,6 +11,7 @@ import anyio.lowlevel
 from anyio import abc, wait_readable, wait_writable
 
 from orbit_net._base.aio.backend import resume_now, running_loop
+from orbit_net._base.aio.overlapped import OverlappedReader, OverlappedSender, running_proactor
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.public import set_module
 
@@ -35,13 +35,10 @@ class ReadWaiter(Protocol):
 
 def read_waiter(socket: socket) -> ReadWaiter:
     """Return the best :class:`ReadWaiter` for the running event loop."""
+    if proactor := running_proactor():
+        return OverlappedReader(proactor, socket)
     loop = running_loop()
-    # Trio has no add_reader(), and that of asyncio's default loop on Windows is not implemented.
-    return (
-        _SelectorWaiter(loop, socket)
-        if hasattr(loop, "add_reader") and sys.platform != "win32"
-        else _PortableWaiter(socket)
-    )
+    return _SelectorWaiter(loop, socket) if hasattr(loop, "add_reader") else _PortableWaiter(socket)  # trio has none
 
 
 class _PortableWaiter:
@@ -142,6 +139,8 @@ class SocketStream(abc.SocketStream):
         self._received = self._sent = 0
         self._unsent: list[bytes | memoryview] = []
         self._read_waiter = read_waiter(connected)
+        proactor = running_proactor()
+        self._sender = OverlappedSender(proactor, connected) if proactor else connected
 
     async def receive(self, max_bytes: int | None = None) -> bytes:
         """Return up to ``max_bytes`` of received data. Raises :class:`anyio.EndOfStream` at EOF.
@@ -187,7 +186,7 @@ class SocketStream(abc.SocketStream):
         An error also returns False, and :meth:`flush` raises it.
         """
         unsent = self._unsent
-        unsent += pieces
+        unsent += pieces if _SCATTERS else (b"".join(pieces),)  # or each frame header would be a packet
         try:
             while unsent:
                 self._advance(self._send_some(unsent))
@@ -197,7 +196,7 @@ class SocketStream(abc.SocketStream):
 
     def _send_some(self, pieces: list[bytes | memoryview]) -> int:
         if len(pieces) == 1 or not _SCATTERS:
-            return self._socket.send(pieces[0])
+            return self._sender.send(pieces[0])
         return self._socket.sendmsg(pieces if len(pieces) <= _MAX_PARTS else pieces[:_MAX_PARTS])
 
     def _advance(self, size: int) -> None:
@@ -218,10 +217,14 @@ class SocketStream(abc.SocketStream):
         while self._unsent:
             if self._closed:
                 raise anyio.ClosedResourceError
-            await wait_writable(self._socket)
-            self._sent = 0
             try:
-                self._advance(self._send_some(self._unsent))
+                if isinstance(self._sender, OverlappedSender):
+                    await self._sender.wait(self._unsent[0])
+                else:
+                    await wait_writable(self._socket)
+                self._sent = 0
+                if self._unsent:  # send_now() may have sent the rest meanwhile
+                    self._advance(self._send_some(self._unsent))
             except (BlockingIOError, InterruptedError):
                 continue
             except OSError as error:
@@ -249,6 +252,7 @@ class SocketStream(abc.SocketStream):
         if not self._closed:
             self._closed = True
             self._read_waiter.close()
+            self._sender.close()
             self._socket.close()
         await anyio.lowlevel.checkpoint()
 

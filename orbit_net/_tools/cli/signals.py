@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import signal
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 import anyio
 
-from orbit_net._rpc.server.signals import SignalWatch
+from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -20,7 +19,7 @@ async def stopping() -> AsyncIterator[anyio.CancelScope]:
 
     The yielded scope shows whether a signal arrived.
     """
-    with SignalWatch((signal.SIGINT, signal.SIGTERM)) as watch:
+    with SignalWatch(STOP_SIGNALS) as watch:
 
         async def wait() -> None:
             await watch.wait()
