@@ -7,6 +7,8 @@ import stat
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._base.system import WINDOWS
+
 if TYPE_CHECKING:
     import logging
 
@@ -19,8 +21,10 @@ def warn_of_readers(path: str | os.PathLike[str], what: str, log: logging.Logger
     """Log a warning, once per path and mode, if users other than the owner can access a file or directory.
 
     Group access is allowed if root is the owner, which is how keys are shared with services (PostgreSQL has the same
-    rule). A missing path is ignored.
+    rule). A missing path is ignored. So is Windows, where the mode does not reflect the access control list.
     """
+    if WINDOWS:
+        return
     try:
         status = os.stat(path)
     except OSError:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from time import monotonic
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 if TYPE_CHECKING:
@@ -55,14 +55,14 @@ class Topics:
 class Stopwatch:
     """The clock for the call durations that observers receive.
 
-    It is ``time.monotonic``, which is cheaper than an event loop's clock. :func:`orbit_net.testing.virtual_time`
-    replaces it.
+    It is ``time.perf_counter``. An event loop's clock costs more, and on Windows before Python 3.13 asyncio's advances
+    in steps of 16 ms. :func:`orbit_net.testing.virtual_time` replaces it.
     """
 
     __slots__ = ("now",)
 
     def __init__(self) -> None:
-        self.now: Callable[[], float] = monotonic
+        self.now: Callable[[], float] = perf_counter
 
 
 stopwatch: Final = Stopwatch()

@@ -12,6 +12,7 @@ from datetime import timedelta
 from fractions import Fraction
 from typing import Any, Final, Protocol
 
+from orbit_net._base.system import WINDOWS
 from orbit_net._base.validation import shown
 from orbit_net._rpc.transport.address import TcpAddress
 from orbit_net.errors import ConfigurationError
@@ -134,6 +135,8 @@ class FilePath(Text):
             raise WrongValue(value, self.allowed)
         if "-----BEGIN " in path:  # paths are printed, and this may be a key
             raise WrongValue(value, "the path of a file, not its content")
+        if WINDOWS and any(character < " " for character in path):  # TOML reads "C:\temp" with a tab
+            raise WrongValue(value, "a path without control characters; in TOML, put backslashes in single quotes")
         return _unless_in_use(path, os.path.expanduser(path))
 
     def parse(self, text: str) -> str:

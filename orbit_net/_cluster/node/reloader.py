@@ -36,7 +36,7 @@ def run_reloading(command: Sequence[str], folder: str, files: Collection[str] = 
             now = changes(folder, files)
             if now != before:
                 changed = sorted({name for name, _ in now ^ before})
-                _log.info("%s changed: restarting", os.path.relpath(changed[0], folder))
+                _log.info("%s changed: restarting", changed[0].removeprefix(os.path.join(folder, "")))
                 before = now
                 _end(process)
                 process = subprocess.Popen(command)

@@ -175,8 +175,11 @@ def _of_file(file: Path) -> Iterator[_Assignment]:
     except tomllib.TOMLDecodeError as error:
         position = _POSITION.search(str(error))
         line = position[1] if position else text.removesuffix("\n").count("\n") + 1
-        pasted = _PASTED.search(text.split("\n")[int(line) - 1])
+        written = text.split("\n")[int(line) - 1]
+        pasted = _PASTED.search(written)
         hint = f"; the line contains a {unicodedata.name(pasted[0]).lower()}" if pasted else ""
+        if not hint and re.search(r'"[^"]*\\', written):
+            hint = "; put a path with backslashes in single quotes"
         raise _unreadable(f"{file}:{line}", f"this is no TOML: {_POSITION.sub('', str(error))}{hint}") from None
     except RecursionError:
         raise _unreadable(str(file), "arrays or tables are nested too deeply") from None

@@ -31,6 +31,8 @@ _TCP_OPTIONS: Final = {
 def addresses(host: Host) -> list[tuple[int, Any]]:
     """Return the address family and the address of each of a server's sockets. Raises :class:`OSError`."""
     if host.is_socket:
+        if not hasattr(socket, "AF_UNIX"):
+            raise OSError("Python has no Unix sockets on this platform; use a host name")
         folder = f"\0{host.name[1:]}" if host.name.startswith("@") else host.name
         return [(socket.AF_UNIX, f"{folder}/.s.PGSQL.{host.port}")]
     flags = socket.AI_NUMERICHOST if host.address else 0

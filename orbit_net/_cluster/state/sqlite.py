@@ -62,7 +62,7 @@ def _create(path: Path) -> None:
     new.touch(0o600)
     with closing(sqlite3.connect(new, isolation_level=None)) as connection:
         connection.executescript(_SCHEMA)
-    new.replace(path)
+    LocalFiles().rename(new, path)
     LocalFiles().sync_directory(path.parent)
 
 

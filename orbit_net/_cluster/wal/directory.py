@@ -6,6 +6,7 @@ import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._base.system import WINDOWS
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -109,10 +110,17 @@ class LogDirectory:
         self.sync()
         return prefix
 
-    def remove(self, names: Iterable[str]) -> None:
-        """Remove files. The removal is not synced."""
+    def remove(self, names: Iterable[str]) -> set[str]:
+        """Remove files, without a sync. Return those that stay because they are open, which happens only on Windows."""
+        kept = set()
         for name in names:
-            self._files.remove(self.path / name)
+            try:
+                self._files.remove(self.path / name)
+            except PermissionError:
+                if not WINDOWS:
+                    raise
+                kept.add(name)
+        return kept
 
     def sync(self, *, parent: bool = False) -> None:
         """Sync the directory's entries, and with ``parent`` also its own entry."""

@@ -6,11 +6,14 @@ import errno
 import logging
 import os
 import sys
+import time
+from contextlib import suppress
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.permissions import DIRECTORY, FILE, warn_of_readers
+from orbit_net._base.system import WINDOWS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,9 +60,11 @@ def full_sync(descriptor: int) -> None:
 
 
 _DATA_SYNC: Final[Callable[[int], None]] = getattr(os, "fdatasync", full_sync)
-_HAS_PREAD: Final = hasattr(os, "pread") and hasattr(os, "pwrite")
-"""Whether the system has positional I/O (pread and pwrite). Windows does not."""
 _BINARY: Final[int] = getattr(os, "O_BINARY", 0)
+_OBTAIN_DIR: Final = 0x2000
+"""The flag with which the C runtime of Windows opens a directory."""
+_RENAME_PAUSES: Final = (0.001, 0.01, 0.05, 0.1, 0.3, 0.5, 1.0)
+"""Seconds between attempts to rename a file on Windows, which fails while a virus scanner or an indexer has it open."""
 
 
 class OpenFile(Protocol):
@@ -161,11 +166,16 @@ class LocalFiles:
 
     def open(self, path: Path, *, create: bool = False) -> OpenFile:
         """Open an existing file, or with ``create`` replace it with an empty one."""
-        kind = _LocalFile if _HAS_PREAD else _SeekingFile
+        kind = _SeekingFile if WINDOWS else _LocalFile
         return kind(os.open(path, os.O_RDWR | _BINARY | (os.O_CREAT | os.O_TRUNC if create else 0), FILE), self._sync)
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename a file or a directory."""
+        for pause in _RENAME_PAUSES if WINDOWS else ():
+            with suppress(PermissionError):
+                old.replace(new)
+                return
+            time.sleep(pause)
         old.replace(new)
 
     def remove(self, path: Path) -> None:
@@ -174,13 +184,16 @@ class LocalFiles:
 
     def sync_directory(self, path: Path) -> None:
         """Make a directory's entries durable."""
-        if not _HAS_PREAD:
-            return  # Windows cannot open a directory; NTFS journals its entries
-        descriptor = os.open(path, os.O_RDONLY)
         try:
-            (self._sync or full_sync)(descriptor)
-        finally:
-            os.close(descriptor)
+            descriptor = os.open(path, os.O_RDWR | _BINARY | _OBTAIN_DIR if WINDOWS else os.O_RDONLY)
+            try:
+                (self._sync or full_sync)(descriptor)
+            finally:
+                os.close(descriptor)
+        except OSError as error:
+            # On Windows this needs write access, and a file system that supports it.
+            if not WINDOWS or error.errno not in (errno.EACCES, errno.EBADF, errno.EINVAL):
+                raise
 
     def lock(self, path: Path) -> FileLock:
         """Lock a file."""

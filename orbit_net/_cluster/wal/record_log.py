@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -72,6 +72,8 @@ class RecordLog:
         self._segment: Segment | None = None
         self._checkpoints = 0  # checkpoints started
         self._grown = 0  # bytes appended since the last checkpoint
+        self._obsolete: set[str] = set()
+        """Files that could not be removed yet, such as a checkpoint that was still being sent to a follower."""
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -220,16 +222,15 @@ class RecordLog:
         name = checkpoint_name(number)
         file = self._guard(lambda: self._directory.open(name, create=True))
         try:
-            writer = CheckpointWriter(file, number, _seed(self.log_id, number))
-            for piece in pieces:
-                self._guard(partial(writer.write, piece))
-            return self._guard(writer.finish)
+            with closing(file):
+                writer = CheckpointWriter(file, number, _seed(self.log_id, number))
+                for piece in pieces:
+                    self._guard(partial(writer.write, piece))
+                return self._guard(writer.finish)
         except BaseException:
             with suppress(OSError):
                 self._directory.remove([name])
             raise
-        finally:
-            file.close()
 
     def _adopt(self, info: CheckpointInfo, first: int) -> bool:
         self._open_segment()
@@ -243,7 +244,8 @@ class RecordLog:
             segments = segments[1:]
         self._replace_manifest(segments=segments, first=first, checkpoint=info)
         self._grown = 0
-        self._directory.remove(before.files - self._manifest.files)
+        obsolete = {*before.files, *filter(self._directory.has, self._obsolete)} - self._manifest.files
+        self._obsolete = self._directory.remove(obsolete)
         return True
 
     # --- failure and closing ---------------------------------------------------------------------

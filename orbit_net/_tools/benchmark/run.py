@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import anyio
 from anyio.lowlevel import checkpoint
 
-from orbit_net._base.aio.backend import clock
 from orbit_net._base.aio.gather import gather
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._tools.benchmark.results import Results
 from orbit_net.errors import RpcError
@@ -45,7 +45,7 @@ class Run:
 
     async def run(self) -> None:
         """Run the benchmark until its last call has finished. If cancelled, the partial results remain available."""
-        self._now = clock()
+        self._now = stopwatch.now
         self._began = self._now()
         callers = int(min(self.load.concurrency, self.load.most))
         try:

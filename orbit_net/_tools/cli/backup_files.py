@@ -3,7 +3,7 @@
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, BinaryIO, Self
 
@@ -57,14 +57,15 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
             yield writing
             writing.flush()
             full_sync(writing.fileno())
-        part.replace(file)
+        LocalFiles().rename(part, file)
         LocalFiles().sync_directory(file.absolute().parent)
     except ConnectionError:
         raise
     except OSError as error:
         raise CommandError(f"{file} cannot be written: {error.strerror or error}") from error
     finally:
-        part.unlink(missing_ok=True)
+        with suppress(OSError):  # it is gone, or this would hide the first error
+            part.unlink()
 
 
 def read_file(file: Path) -> Backup:

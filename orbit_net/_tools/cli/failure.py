@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import os
+import stat
 import sys
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.escape import printable
+from orbit_net._base.system import WINDOWS
 from orbit_net.errors import OrbitError, RpcError
 
 if TYPE_CHECKING:
@@ -37,7 +41,17 @@ def report(error: Exception) -> int:
     if isinstance(error, OrbitError):
         print_lines([f"orbit-net: {error}"])
         return 1
+    if _is_broken_pipe(error):
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # so that the flush at exit does not fail
+        return 1
     raise error
+
+
+def _is_broken_pipe(error: Exception) -> bool:
+    """Return whether the reader of standard output has exited, which Windows reports as EINVAL."""
+    if WINDOWS and isinstance(error, OSError) and error.errno == errno.EINVAL and error.filename is None:
+        return stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode)
+    return isinstance(error, BrokenPipeError)
 
 
 def status_lines(error: RpcError, details: Iterable[str]) -> Iterable[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -38,9 +37,6 @@ def run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()  # flush here, where a broken pipe is handled
     except KeyboardInterrupt:
         return 130
-    except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # so that the flush at exit does not fail
-        return 1
     except Exception as error:  # noqa: BLE001 - report() re-raises internal errors
         return report(error)
     return status

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 
 from orbit_net._base.aio.backend import loop_caller
+from orbit_net._base.system import WINDOWS
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.failure import CommandError
 
@@ -54,9 +55,16 @@ def open_input(data: str) -> InputText:
     if data in ("-", "@"):
         return InputText(_STANDARD_INPUT, "standard input")
     try:
-        return InputText(os.open(os.path.expanduser(data[1:]), os.O_RDONLY), data[1:])
+        return InputText(os.open(os.path.expanduser(data[1:]), os.O_RDONLY | getattr(os, "O_BINARY", 0)), data[1:])
     except OSError as error:
         raise CommandError(f"cannot read {data[1:]}: {error.strerror}") from error
+
+
+def _read_piece(file: int) -> bytes:
+    if WINDOWS and os.isatty(file):  # os.read() would return the console's code page instead of UTF-8
+        with open(file, "rb", buffering=0, closefd=False) as console:
+            return console.read(_PIECE)
+    return os.read(file, _PIECE)
 
 
 class InputText:
@@ -102,7 +110,7 @@ class InputText:
         while piece and not isinstance(piece, OSError):
             self._wanted.acquire()
             try:
-                piece = os.read(self._file, _PIECE)
+                piece = _read_piece(self._file)
             except OSError as error:
                 piece = error
             try:

@@ -164,7 +164,10 @@ class Loader:
 def _text(path: Path) -> str:
     """Return the text of a file in UTF-8 or UTF-16. Bytes that are not UTF-8 are kept, as surrogates."""
     with path.open("rb") as file:
-        data = file.read(_MAX_SIZE + 1)
+        # In pieces: read() allocates all that it is asked for, which Windows does not do lazily.
+        data = bytearray()
+        while len(data) <= _MAX_SIZE and (piece := file.read(65_536)):
+            data += piece
     if len(data) > _MAX_SIZE:
         raise OSError(f"the file is larger than {_MAX_SIZE // 1_048_576} MiB")
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
