@@ -38,12 +38,19 @@ MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
+WINDOWS := .tools/windows
+WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rpc/sync/test_exit.py \
+	tests/cluster/wal/test_files.py $(addprefix tests/rpc/transport/test_,socket_stream.py loss.py tls.py) \
+	-k 'not (600 and trio or every_module)'
+# What trio, pytest and zoneinfo also need on Windows. cffi is compiled.
+WINDOWS_PACKAGES := cffi pycparser colorama==0.4.6 tzdata
+INSTALL_WINE := apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends wine wine64
 TONIC := tests/interop/tonic
 NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
 
 .PHONY: help demo gen test lint types docs build clean test-all slow floods costs mutants wallets pure interop grpcio conformance \
-	connect-conformance web-clients web-channel chaos administer grpcio-pure flaky stalls coverage bench profile release lock node-tools go-programs
+	connect-conformance web-clients web-channel windows chaos administer grpcio-pure flaky stalls coverage bench profile release lock node-tools go-programs
 
 help:
 	@sed -n -e 's/^## //p' -e 's/^\([a-z%-]*\):.*## /  \1	/p' Makefile | sed 's/%/NAME/' | expand -t 23
@@ -87,7 +94,7 @@ test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-progr
 	$(MAKE) -j2 $(SYNC) conformance sim-tx
 	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio python-3.12 python-3.13 \
 		python-pypy mutants sim-raft sim-actors pure $(call pick,,python-3.14 python-3.14t web-clients)
-	$(MAKE) -j2 $(SYNC) web-channel grpcio-pure
+	$(MAKE) -j2 $(SYNC) windows web-channel grpcio-pure
 	$(MAKE) costs connect-conformance wallets demo
 	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
 
@@ -157,6 +164,12 @@ web-channel: .venv-full/group-bench dist/wheel ## test the gRPC-Web and Connect 
 	@if ! $(MAKE) -s .tools/web/installed .tools/web/wheels; then $(call without,the web peers (need npm and its registry)); exit; fi; \
 	$(call isolated,$(BIN)/pytest -q $(WEB_CHANNEL))
 
+windows: ## run the quick tests and the README's examples on Windows CPython under Wine: TESTS=path
+	@command -v wine > /dev/null || { [ "$$(id -u)" = 0 ] && $(INSTALL_WINE); } || { $(call without,Wine); exit; }; \
+	command -v micromamba > /dev/null || { $(call without,micromamba); exit; }; \
+	$(MAKE) -s $(WINDOWS)/ready || exit; \
+	$(call isolated,sh scripts/wine.sh -m pytest $(PARALLEL) -n 2 $(or $(TESTS),--tier=windows $(call pick,$(WINDOWS_SHORT))))
+
 ## Searches, measurements and maintenance (not part of test-all):
 
 chaos: .venv-full/installed ## partition, pause, kill and corrupt clusters of real processes, as root on Linux: SCENARIO="name…" SEED=n
@@ -197,6 +210,7 @@ lock: .venv/ready ## update the pinned versions
 	python=$$(sh scripts/find_python.sh main) && "$$python" -m venv --clear .venv
 	$(PIP) download -q --only-binary=:all: --platform=any --implementation=py --abi=none --no-deps -r $< -d .venv/wheels
 	$(PIP) install -q --no-compile --no-index --no-deps .venv/wheels/*.whl
+	$(if $(filter Windows_NT,$(OS)),$(PIP) install -q $(PINS) $(WINDOWS_PACKAGES))
 	rm -r .venv/wheels
 	touch $@
 
@@ -252,6 +266,16 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	rm -rf $@ $@.new
 	$(PIP) download -q --only-binary=:all: --platform=any --python-version=3.14 --no-deps -d $@.new $$($(PURE)/python scripts/pyodide_pins.py)
 	mv $@.new $@
+
+# micromamba puts pip into lib, which Wine would confuse with Lib.
+$(WINDOWS)/ready: constraints.txt tests/constraints.txt pyproject.toml | .venv/ready
+	rm -rf $(WINDOWS)
+	CONDA_OVERRIDE_WIN=10 micromamba create -y -q -p $(abspath $(WINDOWS))/python --platform win-64 \
+		--override-channels -c conda-forge python=3.12
+	rm -rf $(WINDOWS)/python/lib
+	$(PIP) install -q --no-compile --no-deps --only-binary=:all: --platform=win_amd64 --python-version=3.12 \
+		--target $(WINDOWS)/python/Lib/site-packages $(PINS) -r constraints.txt $(WINDOWS_PACKAGES)
+	touch $@
 
 node-tools:
 	@$(MAKE) -s .tools/node/installed 2> /dev/null || { $(call without,the Node.js tools (need npm and its registry)); }

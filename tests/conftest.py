@@ -10,6 +10,7 @@ import sys
 import pytest
 from hypothesis import settings
 
+from support.platforms import WINDOWS, WINE
 from support.seeding import SEED, seed_randomness
 
 collect_ignore = ["sdks", "web_clients"]  # each needs its own environment and network namespace: see the Makefile
@@ -33,11 +34,14 @@ def pytest_report_header():
 
 
 def pytest_collection_modifyitems(items):
-    """Skip the tests with the marker ``cpython`` on other interpreters."""
-    if sys.implementation.name != "cpython":
-        for item in items:
-            if item.get_closest_marker("cpython"):
-                item.add_marker(pytest.mark.skip(reason="not applicable: about CPython itself"))
+    """Skip the tests whose markers exclude this interpreter or system."""
+    for item in items:
+        if sys.implementation.name != "cpython" and item.get_closest_marker("cpython"):
+            item.add_marker(pytest.mark.skip(reason="not applicable: about CPython itself"))
+        for name, where, applies in (("posix", "on Windows", WINDOWS), ("wine_gap", "under Wine", WINE)):
+            for marker in item.iter_markers(name):
+                [reason] = marker.args
+                item.add_marker(pytest.mark.skipif(applies, reason=f"not applicable {where}: {reason}"))
 
 
 def pytest_collection_finish():

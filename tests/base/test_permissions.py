@@ -15,7 +15,7 @@ from orbit_net.server import Server
 from orbit_net.transactions import DiskLog, DiskVoteLog
 from support.echo import Echo
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.posix("file modes")]
 
 
 def modes(path):

@@ -129,6 +129,18 @@ def test_asyncio_loop_exposes_its_selector_and_clock_resolution():
         loop.close()
 
 
+@relies_on("_proactor", "_register", "_register_with_iocp")
+@pytest.mark.skipif(sys.platform != "win32", reason="not applicable: only Windows has the Proactor loop")
+def test_proactor_loop_can_register_an_overlapped_operation():
+    """_base/aio/overlapped.py: starts operations that outlive a cancelled wait."""
+    loop = asyncio.ProactorEventLoop()
+    try:
+        assert list(inspect.signature(loop._proactor._register).parameters) == ["ov", "obj", "callback"]
+        assert list(inspect.signature(loop._proactor._register_with_iocp).parameters) == ["obj"]
+    finally:
+        loop.close()
+
+
 @relies_on("_cancel_status", "_runner")
 def test_trio_task_exposes_its_cancel_status_and_clock():
     """_base/aio/backend.py identifies the innermost cancel scope; testing/clock.py replaces the clock."""
@@ -145,6 +157,7 @@ def test_trio_task_exposes_its_cancel_status_and_clock():
     trio.run(main)
 
 
+@pytest.mark.posix("fork")
 @relies_on("_at_fork_reinit")
 @pytest.mark.parametrize("make", [threading.Lock, threading.RLock])
 def test_at_fork_reinit_releases_a_held_lock(make):

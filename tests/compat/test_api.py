@@ -55,6 +55,7 @@ def test_every_new_public_name_is_in_a_recorded_api_baseline(current, request):
         assert not added, "\n".join([f"These would be public for ever. If you mean that, run {RECORD}", *sorted(added)])
 
 
+@pytest.mark.posix("the recorded default signals lack Ctrl-Break")
 def test_public_api_default_values_match_the_recorded_baseline(current, request):
     defaults = sorted(default_lines(current))
     if request.config.getoption("record"):

@@ -103,7 +103,9 @@ class Project:
         """Write files. A proto gets the syntax line of proto3."""
         for name, text in files.items():
             Path(name).parent.mkdir(parents=True, exist_ok=True)
-            Path(name).write_text(f'syntax = "proto3"; {text}' if name.endswith(".proto") else text, encoding="utf-8")
+            Path(name).write_text(
+                f'syntax = "proto3"; {text}' if name.endswith(".proto") else text, "utf-8", newline="\n"
+            )
 
     def gen(self, *arguments: str) -> int:
         """Return the exit status, and keep standard error in ``errors``."""

@@ -63,7 +63,7 @@ def test_missing_google_proto_suggests_installing_googleapis_common_protos(
 def test_import_found_under_another_root_suggests_the_include_option(complain: Complain) -> None:
     protos = {"protos__acme__a": 'import "acme/b.proto"; message M { B b = 1; }', "protos__acme__b": "message B {}"}
     [line] = complain(**protos)
-    assert re.match(r"protos/acme/a.proto:2:1: .*acme/b.proto.*-I protos$", line)
+    assert re.match(r"protos.acme.a.proto:2:1: .*acme/b.proto.*-I protos$", line)
 
 
 def test_error_in_an_imported_file_is_reported_only_there(complain: Complain) -> None:

@@ -64,6 +64,7 @@ def test_proto_search_skips_hidden_folders_virtualenvs_and_node_modules(make: Ma
     assert _names("env/lib") == ["c.proto"]
 
 
+@pytest.mark.wine_gap("symbolic links")
 def test_proto_path_and_input_may_differ_by_a_symlink(make: Make, tmp_path: Path) -> None:
     make("protos/a.proto")
     (tmp_path / "link").symlink_to("protos")
@@ -80,13 +81,13 @@ def test_each_input_that_matches_no_proto_gets_its_own_error_line(make: Make) ->
 
 def test_file_outside_the_proto_paths_is_rejected_with_an_include_hint(make: Make) -> None:
     make("protos/a.proto", "more/b.proto")
-    with pytest.raises(CompileError, match=r"^more/b\.proto: .*-I more$"):
+    with pytest.raises(CompileError, match=r"^more.b\.proto: .*-I more$"):
         find_inputs(["more/b.proto"], [Path("protos")])
 
 
 def test_two_protos_with_the_same_import_name_are_rejected(make: Make) -> None:
     make("one/a.proto", "two/a.proto")
-    with pytest.raises(CompileError, match=r"^two/a\.proto: one/a\.proto .*'a\.proto'"):
+    with pytest.raises(CompileError, match=r"^two.a\.proto: one.a\.proto .*'a\.proto'"):
         find_inputs(["one", "two"], [])
 
 

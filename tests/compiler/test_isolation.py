@@ -45,6 +45,7 @@ def test_gen_imports_nothing_from_the_working_directory(tmp_path: Path, packages
     assert (tmp_path / "out" / "a" / "services.py").exists()
 
 
+@pytest.mark.posix("control characters in file names")
 @pytest.mark.parametrize("name", ["a\nimport os#.proto", "a\r1 / 0#.proto", "\x1b[2Ja.proto", "a\u202eotorp.py.proto"])
 def test_proto_file_name_with_control_characters_is_rejected(gen: Callable[[dict[str, str]], str], name: str) -> None:
     """The name appears in the header of the generated code."""
@@ -53,6 +54,7 @@ def test_proto_file_name_with_control_characters_is_rejected(gen: Callable[[dict
     assert complaint.isprintable()
 
 
+@pytest.mark.posix("control characters in file names")
 def test_import_name_with_control_characters_is_rejected(gen: Callable[[dict[str, str]], str]) -> None:
     """The module of descriptors names the files that are imported as well."""
     assert "has a character" in gen({"b\n1#.proto": PROTO, "c.proto": 'syntax = "proto3"; import "b\\n1#.proto";'})
@@ -76,6 +78,7 @@ def out(tmp_path: Path) -> Path:
 OUTSIDE = ["../x.py", "a/../../x.py", "/tmp/x.py", "away/x.py", "away/deep/x.py", "up/x.py", "kept.py", "new.py"]
 
 
+@pytest.mark.wine_gap("symbolic links")
 @pytest.mark.parametrize("name", OUTSIDE)
 def test_output_path_that_escapes_the_output_folder_is_rejected(out: Path, name: str) -> None:
     before = sorted(out.parent.rglob("*"))
@@ -86,12 +89,14 @@ def test_output_path_that_escapes_the_output_folder_is_rejected(out: Path, name:
     assert (out / "kept.py").read_text("utf-8") == "kept"
 
 
+@pytest.mark.wine_gap("symbolic links")
 def test_symlinks_within_the_output_folder_are_followed(out: Path, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(out)
     assert write({"inside/x.py": "x", "a/../b.py": "x"}, tmp_path / "link") == ["a/../b.py", "inside/x.py"]
     assert (out / "real" / "x.py").read_text("utf-8") == "x"
 
 
+@pytest.mark.wine_gap("symbolic links")
 def test_codegen_prune_does_not_follow_symlinks_out_of_the_output_folder(out: Path) -> None:
     (out.parent / "elsewhere" / "kept.py").write_text(MARK, encoding="utf-8")
     (out.parent / "elsewhere" / "__init__.py").write_text(MARK, encoding="utf-8")
@@ -100,6 +105,7 @@ def test_codegen_prune_does_not_follow_symlinks_out_of_the_output_folder(out: Pa
     assert (out / "kept.py").read_text("utf-8") == (out / "away" / "__init__.py").read_text("utf-8") == MARK
 
 
+@pytest.mark.wine_gap("symbolic links")
 def test_gen_exits_1_if_a_package_folder_links_outside_the_output(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -27,8 +28,8 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
         for package in packages.split():
             (protos / f"{package}.proto").write_text(PROTO.format(package), encoding="utf-8")
         status = main(["gen", f"--out={out}", *options, "protos"])
-        printed = capsys.readouterr()
-        return status, printed.out.splitlines(), printed.err.splitlines()
+        printed, errors = (text.replace(os.sep, "/").splitlines() for text in capsys.readouterr())
+        return status, printed, errors
 
     return gen
 
@@ -57,8 +58,8 @@ def test_gen_writes_nothing_if_it_would_overwrite_a_handwritten_file(run: Run, o
     theirs.write_text("x = 1\n", encoding="utf-8")
     status, written, [complaint] = run(*options)
     assert (status, written) == (1, [])
-    assert re.match(f"{theirs}: .*overwritten", complaint)
-    assert _files() == {str(theirs)}
+    assert re.match(f"{theirs.as_posix()}: .*overwritten", complaint)
+    assert _files() == {theirs.as_posix()}
     assert theirs.read_text("utf-8") == "x = 1\n"
 
 
@@ -106,6 +107,7 @@ def test_codegen_prune_warns_when_a_package_loses_messages_of_omitted_files(run:
     assert re.match(r"out/a/__init__.py: .*a1.proto, a2.proto", complaint)
 
 
+@pytest.mark.wine_gap("symbolic links")
 @pytest.mark.parametrize("out", ["my-out", "class", "."])
 def test_codegen_rejects_an_unimportable_output_folder_unless_it_is_a_sys_path_root(
     run: Run, out: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -1,22 +1,26 @@
 """The README's install line and examples, run as written except for the address."""
 
+import json
 import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
 from pure.hello import run_hello
 
 from support.etcd_server import free_ports
+from support.platforms import WINDOWS
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 
 ROOT = Path(__file__).parents[2]
+PROGRAMS = Path(sysconfig.get_path("scripts"))
 README = (ROOT / "README.md").read_text("utf-8")
 [INSTALL] = re.findall(r"^pip install .*$", README, re.MULTILINE)
 [GIT_REQUIREMENT] = re.findall(r"`('[^']* @ git\+[^']*')`", README)
@@ -65,17 +69,30 @@ def test_readme_example_runs_after_installing_into_an_empty_virtualenv(install_l
 
 
 @pytest.mark.slow
+@pytest.mark.windows
+def test_readme_hello_runs_in_this_environment(tmp_path):
+    run_hello(PROGRAMS, tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.windows
 def test_wallet_keeps_its_balance_when_the_node_is_killed(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     for name, text in re.findall(r"^```python\n# (wallet.py|pay.py)\n(.*?)^```", README, re.DOTALL | re.MULTILINE):
         (tmp_path / name).write_text(text.replace("127.0.0.1:50051", address), "utf-8")
     [serve] = re.findall(r"^.* orbit-net serve wallet.*$", README, re.MULTILINE)
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"
-    for balance in (b"15\n", b"30\n"):
-        command = ["env", f"PATH={path}", f"ORBIT_NET_NODE_LISTEN={address}", *shlex.split(serve)]
-        with subprocess.Popen(command, cwd=tmp_path) as node:
+    settings, _, arguments = serve.partition(" orbit-net ")
+    variables = os.environ | dict(word.split("=") for word in settings.split()) | {"ORBIT_NET_NODE_LISTEN": address}
+    # On Windows, orbit-net.exe is only a launcher, and the node would outlive it for a moment.
+    program = [sys.executable, "-m", "orbit_net.cli"] if WINDOWS else [PROGRAMS / "orbit-net"]
+    for balance in ("15\n", "30\n"):
+        with subprocess.Popen([*program, *arguments.split()], cwd=tmp_path, env=variables) as node:
             try:
-                assert subprocess.check_output([sys.executable, "pay.py"], cwd=tmp_path, timeout=HANG) == balance
+                paid = subprocess.check_output([sys.executable, "pay.py"], cwd=tmp_path, timeout=HANG, text=True)
+                assert paid == balance
+                # The second backup replaces the first.
+                backup = [*program, "backup", "--plaintext", "--json", address, "wallets.backup"]
+                assert json.loads(subprocess.check_output(backup, cwd=tmp_path, timeout=HANG))["actors"] == 2
             finally:
                 node.kill()
 

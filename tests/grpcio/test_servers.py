@@ -1,6 +1,7 @@
 """The blocking and the async server of the adapter, called by the native client."""
 
 import contextvars
+import errno
 import gc
 import sys
 import threading
@@ -294,7 +295,7 @@ def test_unreferenced_server_releases_its_port(started):
     exclusive = [("grpc.so_reuseport", 0)]
     server, other = grpc.server(None, options=exclusive), grpc.server(None, options=exclusive)
     address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
-    with pytest.raises(RuntimeError, match=r"Failed to bind.*in use"):
+    with pytest.raises(RuntimeError, match=f"Failed to bind.*{errno.EADDRINUSE}"):
         other.add_insecure_port(address)
     terminated = server._terminated
     if started:

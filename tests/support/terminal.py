@@ -1,19 +1,20 @@
 """Run a command in a pseudo-terminal, read its screen and send it keys."""
 
-import fcntl
 import os
-import pty
 import re
 import select
 import struct
 import subprocess
 import sys
-import termios
 from codecs import getincrementaldecoder
 
 import anyio
 
 from support.timeouts import HANG
+
+if sys.platform != "win32":
+    import fcntl
+    import termios
 
 __all__ = ["Terminal"]
 
@@ -26,7 +27,7 @@ class Terminal:
     """Runs ``orbit-net`` with these arguments, as a user at a terminal does."""
 
     def __init__(self, *arguments, lines=30, columns=130):
-        self.master, self._slave = pty.openpty()
+        self.master, self._slave = os.openpty()
         fcntl.ioctl(self._slave, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
         self.settings = termios.tcgetattr(self._slave)
         ends = dict.fromkeys(("stdin", "stdout", "stderr"), self._slave)

@@ -6,6 +6,8 @@ Each case is in exactly one tier; without the option all cases run. The slow tie
 - of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS`;
 - of a test with many combinations of parameters, all but a sample in which each value occurs.
 
+``--tier=windows`` is the quick tier plus the tests marked ``windows``.
+
 The loop and the sample follow from the test's name and ``TEST_ORBIT_NET_SEED``.
 
 The quick tier runs without compiled packages and the slow tier with them, so the unmarked cases of a module must not
@@ -31,13 +33,13 @@ LOOP = "anyio_backend"
 
 
 def pytest_addoption(parser):
-    parser.addoption("--tier", choices=["quick", "slow"], help="run one tier of the suite (default: both)")
+    parser.addoption("--tier", choices=["quick", "slow", "windows"], help="run one tier (default: all cases)")
     parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N of the selected cases")
     parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
 
 
 def pytest_ignore_collect(collection_path, config):
-    return (config.getoption("tier") == "quick" and _is_in(collection_path, SLOW_FOLDERS)) or None
+    return (config.getoption("tier") in ("quick", "windows") and _is_in(collection_path, SLOW_FOLDERS)) or None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -60,7 +62,8 @@ def _select_tier(config, items):
     if listing and getattr(config, "workerinput", {}).get("workerid", "gw0") == "gw0":  # all xdist workers agree
         listing.write_text("".join(sorted(f"{item.nodeid}\n" for item in quick)), "utf-8")
     for item in items:
-        (selected if (item in quick) == (tier == "quick") else deselected).append(item)
+        is_added = tier == "windows" and item.get_closest_marker("windows")
+        (selected if is_added or (item in quick) == (tier != "slow") else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
 

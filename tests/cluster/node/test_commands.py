@@ -336,6 +336,7 @@ def test_watchdog_interval_is_half_the_systemd_timeout_for_this_process_only(mic
     assert watchdog_pause() == pause
 
 
+@pytest.mark.posix("systemd")
 def test_systemd_notify_is_silent_without_a_socket_and_logs_a_dead_one(monkeypatch, caplog, tmp_path):
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     notify("READY=1")

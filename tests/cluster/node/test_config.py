@@ -1,6 +1,7 @@
 """NodeConfig: precedence of sources, accepted spellings, consistency checks and error locations."""
 
 import dataclasses
+import os
 import pickle
 import re
 
@@ -20,6 +21,7 @@ from orbit_net.node import (
 )
 from orbit_net.raft import RaftConfig
 from orbit_net.security import ClusterSecret, ClusterSecurity
+from support.platforms import WINDOWS
 
 pytestmark = pytest.mark.once
 
@@ -89,7 +91,8 @@ def test_relative_paths_in_a_config_file_resolve_against_its_folder(file, tmp_pa
     assert NodeConfig.load(path, environment={}).folder == str(tmp_path / "state")
     assert NodeConfig.load(environment={"ORBIT_NET_NODE_DATA": "state"}, node={"name": "a"}).folder == "state"
     assert NodeConfig.load(file("[node]\nname = 'a'\ndata = ':memory:'\n"), environment={}).folder is None
-    assert NodeConfig.load(file("[node]\nname = 'a'\ndata = '/var/lib/a'\n"), environment={}).folder == "/var/lib/a"
+    absolute = os.path.abspath("/var/lib/a")
+    assert NodeConfig.load(file(f"[node]\nname = 'a'\ndata = '{absolute}'\n"), environment={}).folder == absolute
 
 
 def test_orbit_net_config_variable_selects_the_config_file(file):
@@ -158,13 +161,13 @@ def test_inconsistent_config_settings_give_exactly_one_error(sections, text):
 
 def test_missing_or_unparsable_config_file_is_reported_with_its_path(file, tmp_path):
     [missing] = mistakes_of(tmp_path / "b.toml")
-    assert re.search(r"/b\.toml: .*No such file", missing)
+    assert re.search(r"[/\\]b\.toml: .*No such file", missing)
     [invalid] = mistakes_of(file("[node]\nname = \n"))
-    assert re.search(r"/a\.toml:2: .*Invalid value", invalid)
+    assert re.search(r"[/\\]a\.toml:2: .*Invalid value", invalid)
     assert "TOML" in mistakes_of(file("[node]\nname = '''"))[0]
     (tmp_path / "a.toml").write_bytes(b"\xff")
     [binary] = mistakes_of(tmp_path / "a.toml")
-    assert re.search(r"/a\.toml: .*UTF-8", binary)
+    assert re.search(r"[/\\]a\.toml: .*UTF-8", binary)
 
 
 def test_config_built_in_code_is_validated_and_immutable():
@@ -210,7 +213,7 @@ SECRET = "sixteen bytes or more"
 def load(tmp_path, monkeypatch):
     """Load a file with variables, in an empty working folder and with an empty home."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("USERPROFILE" if WINDOWS else "HOME", str(tmp_path / "home"))
 
     def run(text=NODE, encoding="utf-8", **variables):
         (tmp_path / "a.toml").write_bytes(text.encode(encoding))
@@ -295,12 +298,16 @@ def test_a_service_config_with_a_byte_order_mark_is_read():
 
 
 def test_tilde_in_the_data_path_expands_to_the_home_folder(load, tmp_path):
-    assert load(f"{NODE}data = '~/x'").folder == load(NODE_DATA="~/x").folder == str(tmp_path / "home/x")
+    assert load(f"{NODE}data = '~/x'").folder == load(NODE_DATA="~/x").folder == f"{tmp_path / 'home'}/x"
 
 
 @pytest.mark.parametrize(
     ("literal", "text", "variables"),
-    [("~/x", f"{NODE}data = '~/x'", {}), ("~/x", NODE, {"NODE_DATA": "~/x"}), ("x\r", NODE, {"NODE_DATA": "x\r"})],
+    [
+        ("~/x", f"{NODE}data = '~/x'", {}),
+        ("~/x", NODE, {"NODE_DATA": "~/x"}),
+        pytest.param("x\r", NODE, {"NODE_DATA": "x\r"}, marks=pytest.mark.posix("CR in a file name")),
+    ],
 )
 def test_data_folder_created_at_an_unexpanded_path_by_an_earlier_release_stays_in_use(
     literal, text, variables, load, tmp_path, caplog

@@ -75,7 +75,7 @@ def test_invalid_value_of_any_config_key_is_reported_with_file_and_line(name, wh
     line = 1 + next(number for number, line in enumerate(text.splitlines()) if line.endswith(f" = {value}"))
     [mistake] = mistakes_of(tmp_path, text)
     shown = r"\*\*\*" if key.secret else ".+"
-    pattern = rf"{re.escape(str(tmp_path))}/node.toml:{line}: {re.escape(name)}[^ ]* is {shown}; it must be .+"
+    pattern = rf"{re.escape(str(tmp_path / 'node.toml'))}:{line}: {re.escape(name)}[^ ]* is {shown}; it must be .+"
     assert re.fullmatch(pattern, mistake)
 
 
@@ -121,7 +121,7 @@ def test_default_of_every_config_key_passes_its_own_validation(name):
 def test_config_section_that_is_not_a_table_is_rejected(tmp_path):
     for section in SECTIONS:
         lines = mistakes_of(tmp_path, f"{section} = 5\n" + ("" if section == "node" else "[node]\nname = 'a'\n"))
-        assert re.search(f"/node.toml:1: {section} is 5.*table", lines[-1])
+        assert re.search(f"node.toml:1: {section} is 5.*table", lines[-1])
 
 
 def test_variables_of_the_grpc_runtime_are_ignored_by_the_config_loader():
@@ -145,4 +145,4 @@ def test_kubernetes_service_variables_are_ignored_by_the_config_loader():
 def test_invalid_peer_address_is_reported_on_its_own_line(tmp_path):
     text = "[node]\nname = 'a'\n\n[peers]\na = 'h:1'\nb = 'h'\n"
     [mistake] = mistakes_of(tmp_path, text)
-    assert mistake.startswith(f"{tmp_path}/node.toml:6: {PEERS}.b is 'h'")
+    assert mistake.startswith(f"{tmp_path / 'node.toml'}:6: {PEERS}.b is 'h'")

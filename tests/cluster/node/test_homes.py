@@ -495,7 +495,7 @@ async def test_restore_refuses_a_damaged_file_and_a_used_folder(tmp_path, capsys
             (b"", "not recognised"),
         ]:
             (tmp_path / "bad").write_bytes(content)
-            assert await nodes.cli(f"snapshot restore bad --config {config}") == 1
+            assert await nodes.cli(f"snapshot restore bad --config '{config}'") == 1
             assert reason in capsys.readouterr().err
         assert not (tmp_path / "b").exists()
 

@@ -1,7 +1,7 @@
 """OrbitNode: startup, joining, the operator service, access control and shutdown."""
 
+import errno
 import logging
-import os
 import re
 import signal
 import sys
@@ -147,7 +147,7 @@ async def test_sigterm_runs_and_logs_the_shutdown_steps_in_order(caplog):
 
         async def end():
             await anyio.lowlevel.checkpoint()
-            os.kill(os.getpid(), signal.SIGTERM)
+            signal.raise_signal(signal.SIGTERM)
 
         tasks.start_soon(end)
         await node.run()
@@ -168,9 +168,9 @@ async def test_second_sigterm_stops_the_node_without_waiting_for_actors():
 
             async def end():
                 await begun.wait()
-                os.kill(os.getpid(), signal.SIGTERM)
+                signal.raise_signal(signal.SIGTERM)
                 await node.wait_stage(Stage.LEAVING)
-                os.kill(os.getpid(), signal.SIGTERM)
+                signal.raise_signal(signal.SIGTERM)
 
             tasks.start_soon(node.actors.ref("Sleeper", "x").invoke, "sleep")
             tasks.start_soon(end)
@@ -313,7 +313,7 @@ async def test_node_fails_to_open_when_its_metrics_port_is_in_use():
         async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listener:
             address = f"127.0.0.1:{listener.extra(anyio.abc.SocketAttribute.local_port)}"
             node = OrbitNode(config(telemetry={"metrics": address}, directory={"kind": "raft"}))
-            with pytest.raises(ConfigurationError, match="in use"):
+            with pytest.raises(ConfigurationError, match=str(errno.EADDRINUSE)):
                 await node.open()
         with pytest.raises(ConfigurationError, match="a list of services"):
             OrbitNode(config(), Echo())

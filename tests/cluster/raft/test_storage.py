@@ -173,7 +173,7 @@ def test_raft_storage_set_to_replace_corrupt_files_moves_them_aside_and_starts_e
         assert (stored.hard_state, stored.snapshot, stored.entries) == (HardState(newcomer=True), Snapshot(), ())
         assert not stored.empty  # or it would be given the first members, and might found a second cluster with others
         assert "checkpoint-000000000001 is damaged at byte 0 of" in caplog.messages[-1]
-        assert f"{tmp_path}/damaged-{number}-*" in caplog.messages[-1]
+        assert str(tmp_path / f"damaged-{number}-*") in caplog.messages[-1]
         assert (tmp_path / f"damaged-{number}-log-000000000001").stat().st_size
         storage.close()
         storage = DurableStorage(tmp_path)

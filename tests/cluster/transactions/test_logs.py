@@ -104,7 +104,7 @@ def test_transaction_log_directory_cannot_be_opened_twice(tmp_path, kind):
     first.close()
     third = kind(tmp_path / "log")
     third.load()
-    assert f"{tmp_path}/log" in repr(third)
+    assert str(tmp_path / "log") in repr(third)
     third.close()
 
 

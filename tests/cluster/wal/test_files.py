@@ -71,6 +71,7 @@ def test_file_lock_is_exclusive_until_released(files, tmp_path):
     files.lock(tmp_path / "lock").release()
 
 
+@pytest.mark.posix("removing an open file")
 @pytest.mark.parametrize("replaced", [False, True])
 def test_file_lock_is_not_held_after_its_file_is_deleted(files, tmp_path, replaced):
     """Another process could create and lock a new file of that name."""
@@ -84,6 +85,7 @@ def test_file_lock_is_not_held_after_its_file_is_deleted(files, tmp_path, replac
         other.release()
 
 
+@pytest.mark.posix("pwrite")
 def test_short_pwrite_is_continued_until_all_bytes_are_written(tmp_path, monkeypatch):
     whole = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda descriptor, data, offset: whole(descriptor, data[:3], offset))

@@ -537,6 +537,7 @@ def test_wal_directory_cannot_be_opened_twice(tmp_path):
     first.close()
 
 
+@pytest.mark.posix("removing an open file")
 def test_wal_stops_writing_when_its_lock_file_is_removed(tmp_path):
     """Another process may have taken a new lock."""
     first = open_log(tmp_path)

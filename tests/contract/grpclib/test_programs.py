@@ -19,6 +19,11 @@ pytestmark = pytest.mark.once
 HERE = Path(__file__).parent
 PROGRAMS = sorted(path.stem for path in (HERE / "programs").glob("*.py"))
 NEEDS_PROTOC = "betterproto_stubs"
+MARKS = {
+    NEEDS_PROTOC: pytest.mark.slow,
+    "mistakes": pytest.mark.posix("SIGUSR1"),
+    "own_codec": pytest.mark.posix("Unix sockets"),
+}
 LOOPS = ["asyncio", "trio"]
 
 
@@ -39,9 +44,7 @@ def main_of(name, *, changed):
 
 
 @pytest.mark.parametrize("uvloop", [False, pytest.param(True, marks=NEEDS_UVLOOP)], ids=["asyncio", "uvloop"])
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.slow) if name == NEEDS_PROTOC else name for name in PROGRAMS]
-)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in PROGRAMS])
 def test_grpclib_program_behaves_the_same_with_only_its_imports_changed(
     name, uvloop, generated, site, monkeypatch, request
 ):

@@ -151,6 +151,7 @@ def options(connection):
     )
 
 
+@pytest.mark.wine_gap("TCP keepalive options")
 @pytest.mark.parametrize(("seconds", "on"), [(60.0, True), (17.0, True), (0.2, True), (None, False)])
 async def test_tcp_keepalive_setting_reaches_client_and_server_sockets(seconds, on):
     assert KeepaliveSettings().tcp_time == ServerKeepaliveSettings().tcp_time == 60.0

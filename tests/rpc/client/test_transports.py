@@ -1,5 +1,6 @@
 """The four kinds of call over every kind of transport."""
 
+import re
 from contextlib import asynccontextmanager
 
 import anyio
@@ -42,7 +43,16 @@ async def over(kind, tmp_path):
             yield server, channel, EchoStub(channel)
 
 
-@pytest.fixture(params=["tcp", "name", "ipv6", "unix", "abstract", "memory"])
+@pytest.fixture(
+    params=[
+        "tcp",
+        "name",
+        "ipv6",
+        pytest.param("unix", marks=pytest.mark.posix("Unix sockets")),
+        pytest.param("abstract", marks=pytest.mark.posix("Unix sockets")),
+        "memory",
+    ]
+)
 async def link(request, tmp_path):
     """A channel to a server over each transport: ``(kind, server, channel, stub)``."""
     async with over(request.param, tmp_path) as (server, channel, stub):
@@ -88,6 +98,7 @@ async def test_message_larger_than_the_windows_round_trips_over_every_transport(
     assert await stub.unary(data) == data
 
 
+@pytest.mark.posix("Unix sockets")
 async def test_server_serves_tcp_and_unix_addresses_together(tmp_path):
     async with Server([Echo()], codec=RawCodec()) as server:
         targets = [*(await server.listen("127.0.0.1:0")), *(await server.listen(f"unix:{tmp_path}/s"))]
@@ -100,7 +111,8 @@ async def test_call_to_a_closed_port_is_unavailable_with_address_and_os_error(tm
     for target in (f"unix:{tmp_path}/none", "127.0.0.1:1"):
         async with Channel(target, codec=RawCodec()) as channel:
             with pytest.raises(
-                RpcError, match=f"cannot connect to {target}: .*(refused|failed|No such file)"
+                RpcError,
+                match=f"cannot connect to {re.escape(target)}: .*(refused|failed|No such file|no Unix sockets)",
             ) as raised:
                 await EchoStub(channel).unary(b"x")
             assert raised.value.status is Status.UNAVAILABLE

@@ -6,7 +6,7 @@ import signal
 import anyio
 import pytest
 
-from orbit_net.server import Server, stop_on_signals
+from orbit_net.server import Server
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 INHERITED = "orbit_net._rpc.server.signals._STARTED_IGNORING_SIGINT"
@@ -53,6 +53,7 @@ def test_sigint_that_is_ignored_or_handled_leaves_sigterm_watched(anyio_backend,
     assert anyio.run(watched, backend=anyio_backend) == {signal.SIGTERM}
 
 
+@pytest.mark.posix("asyncio's signal handlers")
 @pytest.mark.parametrize(("number", "expected"), [(signal.SIGINT, {signal.SIGTERM}), (signal.SIGTERM, set())])
 def test_serve_does_not_take_over_a_signal_that_the_application_already_receives(anyio_backend, number, expected):
     async def main():
@@ -88,21 +89,3 @@ def test_serve_in_a_native_asyncio_task_watches_no_signals():
 def test_serve_outside_the_main_thread_watches_no_signals(anyio_backend):
     with anyio.from_thread.start_blocking_portal(anyio_backend) as portal:
         assert portal.call(watched) == set()
-
-
-def test_stop_on_signals_needs_no_signal_support_from_the_loop():
-    """Asyncio's event loops on Windows have none."""
-
-    class Loop(asyncio.SelectorEventLoop):
-        def add_signal_handler(self, *_):
-            raise NotImplementedError
-
-    async def main():
-        async with Server([]) as server, anyio.create_task_group() as tasks:
-            tasks.start_soon(stop_on_signals, server)
-            await anyio.wait_all_tasks_blocked()
-            signal.raise_signal(signal.SIGTERM)
-            await server.wait_closed()
-        return signal.getsignal(signal.SIGTERM)
-
-    assert anyio.run(main, backend_options={"loop_factory": Loop}) == signal.SIG_DFL

@@ -172,7 +172,7 @@ def connect(stack, address):
 
 async def told(client):
     """Return the kinds of frames that a client reads, answering pings, before the server closes."""
-    kind = anyio.abc.UNIXSocketStream if client.family == socket.AF_UNIX else anyio.abc.SocketStream
+    kind = anyio.abc.SocketStream if client.family == socket.AF_INET else anyio.abc.UNIXSocketStream
     async with await kind.from_socket(client) as stream:
         peer = RawPeer(stream)
         try:
@@ -185,7 +185,8 @@ async def told(client):
 @pytest.mark.once
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["drain", "close"])
-@pytest.mark.parametrize("family", ["tcp", "unix"])
+@pytest.mark.parametrize("family", ["tcp", pytest.param("unix", marks=pytest.mark.posix("Unix sockets"))])
+@pytest.mark.windows
 async def test_connections_in_the_listen_backlog_get_goaway_on_shutdown(family, way, tmp_path):
     with anyio.fail_after(HANG), ExitStack() as stack:
         async with Server([Echo()], codec=RawCodec()) as server:

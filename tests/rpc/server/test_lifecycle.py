@@ -2,7 +2,7 @@
 
 import errno
 import logging
-import os
+import re
 import signal
 import socket
 import subprocess
@@ -19,6 +19,7 @@ from orbit_net.server import Server, stop_on_signals
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import MemoryConnector, in_memory
+from support.platforms import SPARE_SIGNAL
 from support.settle import assert_no_leaks, connections_of, turns, until
 from support.timeouts import HANG
 
@@ -91,7 +92,7 @@ async def test_listen_raises_configuration_error_if_binding_fails(tmp_path):
     async with Server([Echo()]) as server:
         [used] = await server.listen("127.0.0.1:0")
         for address in (used, "192.0.2.1:0", f"unix:{plain}", f"unix:{tmp_path}/none/s"):
-            with pytest.raises(ConfigurationError, match=f"cannot listen on {address}: "):
+            with pytest.raises(ConfigurationError, match=re.escape(f"cannot listen on {address}: ")):
                 await server.listen(address)
         assert plain.read_text() == "not a socket"
 
@@ -216,14 +217,14 @@ async def test_stop_on_signals_drains_open_calls_before_returning():
                 replies.append(await stub.unary(b"x"))
 
             async def stop():
-                await stop_on_signals(server, grace=5, signals=(signal.SIGUSR1,))
+                await stop_on_signals(server, grace=5, signals=(SPARE_SIGNAL,))
                 replies.append("stopped")
 
             tasks.start_soon(stop)
             tasks.start_soon(call)
             await until(lambda: service.begun)
             await turns(5)
-            os.kill(os.getpid(), signal.SIGUSR1)
+            signal.raise_signal(SPARE_SIGNAL)
             await until(lambda: server._draining)
             service.gate.set()
         assert replies == [b"x", "stopped"]

@@ -1,5 +1,6 @@
 """Handlers chosen per call, services added later, raw metadata, and the options of single addresses."""
 
+import errno
 import socket
 from contextlib import asynccontextmanager
 
@@ -94,11 +95,13 @@ async def test_tls_given_to_listen_applies_only_to_that_address(site):
             await server.listen("http://127.0.0.1:0", tls=site.for_server())
 
 
-@pytest.mark.parametrize("address", ["localhost:0", "unix:socket"])
+@pytest.mark.parametrize(
+    "address", ["localhost:0", pytest.param("unix:socket", marks=pytest.mark.posix("Unix sockets"))]
+)
 async def test_server_can_listen_once_on_an_address_bound_in_advance(address, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with BoundAddress(address) as bound:
-        with pytest.raises(ConfigurationError, match="in use"):
+        with pytest.raises(ConfigurationError, match=str(errno.EADDRINUSE)):
             BoundAddress(bound.targets[0])
         async with Server([Echo()], codec=RawCodec()) as server:
             assert await server.listen(bound) == bound.targets
@@ -110,6 +113,7 @@ async def test_server_can_listen_once_on_an_address_bound_in_advance(address, tm
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.posix("Unix sockets")
 def test_bound_address_replaces_a_stale_socket_file_and_removes_its_own(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with socket.socket(socket.AF_UNIX) as stale:

@@ -292,6 +292,7 @@ def test_worker_restart_backs_off_after_short_runs_and_finally_stops():
     assert [restarts.next(0.1) for _ in range(5)] == [0.5, 1.0, 2.0, 4.0, None]
 
 
+@pytest.mark.posix("serve_workers")
 @pytest.mark.anyio
 async def test_serve_workers_rejects_bad_factory_count_and_used_address():
     with pytest.raises(ConfigurationError, match="other processes can import"):
@@ -304,6 +305,7 @@ async def test_serve_workers_rejects_bad_factory_count_and_used_address():
             await serve_workers(worker_program.make_server, target, workers=1)
 
 
+@pytest.mark.posix("serve_workers")
 def test_serve_workers_requires_the_main_thread(anyio_backend):
     """Signals do not reach it there."""
     caught = []

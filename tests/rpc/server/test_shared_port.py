@@ -30,6 +30,7 @@ async def ask(target):
         return await EchoStub(channel).unary(b"", timeout=HANG)
 
 
+@pytest.mark.posix("SO_REUSEPORT")
 async def test_only_servers_with_reuse_port_share_a_port():
     first, second = Server([Named(b"1")], codec=RawCodec()), Server([Named(b"2")], codec=RawCodec())
     async with first, second, Server([]) as third:
@@ -46,7 +47,7 @@ async def test_reuse_port_is_rejected_for_unix_sockets_and_unsupported_systems(m
     async with Server([]) as server:
         with pytest.raises(ConfigurationError, match=r"Unix socket.*no port"):
             await server.listen(f"unix:{tmp_path}/s", reuse_port=True)
-        monkeypatch.delattr(socket, "SO_REUSEPORT")
+        monkeypatch.delattr(socket, "SO_REUSEPORT", raising=False)
         with pytest.raises(ConfigurationError, match="this system cannot share ports"):
             await server.listen("127.0.0.1:0", reuse_port=True)
 

@@ -13,6 +13,7 @@ from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.status import Status
 from support.echo import EchoStub, RawCodec
+from support.platforms import SPARE_SIGNAL
 
 PROGRAM = """
 import os, signal, sys
@@ -190,13 +191,13 @@ def alarm():
 async def test_wakeup_fd_stays_set_until_the_last_signal_watch_ends():
     """The system wakes the loop then, as long as anybody watches: a handler alone would have to wait for it."""
     before = alarm()
-    with SignalWatch([signal.SIGUSR1]) as first:
-        with SignalWatch([signal.SIGUSR1]) as second:
+    with SignalWatch([SPARE_SIGNAL]) as first:
+        with SignalWatch([SPARE_SIGNAL]) as second:
             first.leave()
             assert alarm() != -1
             for _ in range(2):
-                signal.raise_signal(signal.SIGUSR1)
-                assert await second.wait() is signal.SIGUSR1
+                signal.raise_signal(SPARE_SIGNAL)
+                assert await second.wait() is SPARE_SIGNAL
     assert alarm() == before
 
 

@@ -40,6 +40,7 @@ PROGRAMS = {
 }
 
 
+@pytest.mark.windows
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_blocking_call_during_interpreter_exit_succeeds(name):
     with serving() as stub:
@@ -47,6 +48,7 @@ def test_blocking_call_during_interpreter_exit_succeeds(name):
         assert output_of(IMPORTS + PROGRAMS[name], target) == ["late"]
 
 
+@pytest.mark.posix("Unix sockets")
 def test_blocking_server_serves_during_atexit_hooks_and_closes_after_them(tmp_path):
     if sys.implementation.name != "cpython":
         pytest.skip("not applicable: only CPython lets the loop end after the last hook")

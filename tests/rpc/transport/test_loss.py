@@ -90,8 +90,7 @@ class Rude:
     async def reset(self):
         """End it; a stream of anyio's might say the end of its data before."""
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        anyio.notify_closing(self._socket)
-        self._socket.close()
+        await self.taken.aclose()
 
 
 @pytest.fixture
@@ -105,6 +104,12 @@ async def rude():
             await anyio.aclose_forcefully(rude.taken)
 
 
+SEES_RESETS = pytest.mark.parametrize(
+    "anyio_backend", ["asyncio", pytest.param("trio", marks=pytest.mark.wine_gap("after a poll, a reset reads as EOF"))]
+)
+
+
+@SEES_RESETS
 @pytest.mark.parametrize("writing", [False, True])
 async def test_tcp_reset_is_described_the_same_by_reader_and_writer(rude, writing):
     stream = await anyio.connect_tcp("127.0.0.1", rude.port)
@@ -124,6 +129,7 @@ async def test_tcp_reset_is_described_the_same_by_reader_and_writer(rude, writin
     call.release()
 
 
+@SEES_RESETS
 @pytest.mark.parametrize("kind", ["reset", "closed"])
 async def test_interrupted_tls_handshake_distinguishes_reset_from_close(kind, rude):
     stream = await anyio.connect_tcp("127.0.0.1", rude.port)

@@ -17,15 +17,16 @@ from orbit_net.net import SocketStream, TcpAddress, UnixAddress, connect
 from orbit_net.server import ServerSettings
 from support.echo import running
 from support.loops import THREE_LOOPS
+from support.platforms import WINDOWS
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, THREE_LOOPS]
 
 
 @asynccontextmanager
-async def pair(family=socket.AF_UNIX):
+async def pair():
     """Two ends of one connection."""
-    ends = [SocketStream(end) for end in socket.socketpair(family)]
+    ends = [SocketStream(end) for end in socket.socketpair()]
     with anyio.fail_after(HANG):
         yield ends
     for end in ends:
@@ -52,25 +53,30 @@ async def test_socket_stream_delivers_all_bytes_in_order_then_eof():
 async def test_cancelled_socket_send_is_completed_by_the_next_send():
     message = bytes(range(256)) * 20_000
     async with pair() as (near, far):
+        sent = b""
         with anyio.move_on_after(0.01) as given_up:
-            await near.send(message)
+            for _ in range(3):  # Windows takes a first buffer of any size
+                sent += message
+                await near.send(message)
         assert given_up.cancelled_caught
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(near.send, b"next")
             received = bytearray()
-            while len(received) < len(message) + 4:
+            while len(received) < len(sent) + 4:
                 received += await far.receive()
-        assert received == message + b"next"
+        assert received == sent + b"next"
 
 
 async def test_non_blocking_socket_send_returns_whether_all_bytes_were_written():
     async with pair() as (near, far):
         assert near.send_now([b"one ", memoryview(b"two"), *[b"."] * 100])
         assert await far.receive() == b"one two" + b"." * 100
-        assert not near.send_now([bytes(2**24)])
+        left = 2**24
+        while near.send_now([bytes(2**24)]):  # Windows takes a first buffer of any size
+            left += 2**24
+        assert left <= 2**25
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(near.flush)
-            left = 2**24
             while left:
                 left -= len(await far.receive(2**20))
 
@@ -203,13 +209,17 @@ async def test_closing_a_socket_stream_wakes_its_receiver_and_ends_the_peer():
                 await far.send(b"to nobody")
 
 
-async def test_socket_stream_exposes_local_and_remote_address_attributes(tmp_path):
+async def test_socket_stream_exposes_local_and_remote_address_attributes():
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         stream = await connect(TcpAddress("localhost", port))
         assert stream.extra(SocketAttribute.remote_address) == ("127.0.0.1", port)
         assert stream.extra(SocketAttribute.local_port) == stream.extra(SocketAttribute.raw_socket).getsockname()[1]
         await stream.aclose()
+
+
+@pytest.mark.posix("Unix sockets")
+async def test_unix_socket_stream_exposes_its_path(tmp_path):
     path = str(tmp_path / "socket")
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(path)
@@ -219,6 +229,7 @@ async def test_socket_stream_exposes_local_and_remote_address_attributes(tmp_pat
         await stream.aclose()
 
 
+@pytest.mark.posix("Unix sockets")
 async def test_connecting_to_a_unix_socket_waits_while_its_backlog_is_full(tmp_path):
     """The system refuses at once what TCP would have queued; somebody who accepts makes room."""
     path = str(tmp_path / "socket")
@@ -293,5 +304,5 @@ async def test_connect_error_includes_the_os_reason():
     for address in (TcpAddress("127.0.0.1", port), TcpAddress("localhost", port)):
         with pytest.raises(ConnectError, match="refused"):
             await connect(address)
-    with pytest.raises(ConnectError, match="No such file"):
+    with pytest.raises(ConnectError, match="no Unix sockets" if WINDOWS else "No such file"):
         await connect(UnixAddress("/nowhere/socket"))

@@ -4,6 +4,7 @@ import logging
 import os
 import tempfile
 from pathlib import Path
+from unittest.mock import ANY
 
 import anyio
 import pytest
@@ -18,6 +19,7 @@ from support import x509
 from support.certificates import DAY, HOSTS, NOW, Authority, Pair
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import HANG
+from support.platforms import WINDOWS
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
@@ -83,7 +85,7 @@ def broken(site, tmp_path):
 BROKEN = [
     ({}, "needs a certificate"),
     ({"certificate": "none"}, "the certificate '.*none' cannot be read: No such file"),
-    ({"certificate": ""}, "the certificate '.*' cannot be read: Is a directory"),
+    ({"certificate": ""}, "the certificate '.*' cannot be read: (Is a directory|Permission denied)"),
     ({"certificate": "empty"}, "the certificate '.*empty' holds no PEM certificate"),
     ({"certificate": "other.key"}, "the certificate '.*other.key' holds no PEM certificate"),
     ({"certificate": "cut", "private_key": "other.key"}, "the certificate '.*cut' or its key '.*other.key' is broken"),
@@ -201,13 +203,13 @@ async def outcome(server_tls, client_tls):
         return await call(target, client_tls)
 
 
-@pytest.fixture(params=["linux", "macos", "windows"])
+@pytest.fixture(params=["windows"] if WINDOWS else ["linux", "macos", "without /dev/fd"])
 def platform(request, monkeypatch, tmp_path):
     """Hide what the platform lacks, and put temporary files into ``tmp_path``."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     if request.param != "linux":
         monkeypatch.delattr(os, "memfd_create", raising=False)
-    if request.param == "windows":
+    if request.param == "without /dev/fd":
         exists = os.path.exists
         monkeypatch.setattr(os.path, "exists", lambda path: not str(path).startswith("/dev/fd") and exists(path))
     return request.param
@@ -229,7 +231,7 @@ async def test_mutual_tls_from_memory_leaves_no_file(site, form, platform, tmp_p
     assert list(tmp_path.iterdir()) == []
 
 
-def test_in_memory_tls_key_needs_a_temporary_file_only_on_windows(platform, tmp_path):
+def test_in_memory_tls_key_needs_a_temporary_file_only_if_descriptors_have_no_paths(platform, tmp_path):
     """It is private, and removed also after an error."""
     seen = []
 
@@ -240,7 +242,7 @@ def test_in_memory_tls_key_needs_a_temporary_file_only_on_windows(platform, tmp_
 
     with pytest.raises(KeyError):
         fail()
-    assert seen == [b"key", [0, 0] if platform == "windows" else []]
+    assert seen == [b"key", {"without /dev/fd": [0, 0], "windows": [ANY, ANY]}.get(platform, [])]
     assert list(tmp_path.iterdir()) == []
 
 

@@ -17,7 +17,7 @@ from orbit_net.net import UnixAddress, listen
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.posix("Unix sockets")]
 
 CHILD = """
 import anyio

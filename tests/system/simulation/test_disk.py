@@ -98,6 +98,7 @@ def behaviour(files, root):
     return seen
 
 
+@pytest.mark.posix("removing an open file")
 def test_simulated_disk_gives_the_results_and_errors_of_a_real_one(machine, tmp_path):
     assert behaviour(machine.disk, ROOT) == behaviour(LocalFiles(), tmp_path)
 

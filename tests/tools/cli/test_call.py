@@ -2,7 +2,6 @@
 
 import json
 import os
-import pty
 import re
 import select
 import subprocess
@@ -170,8 +169,8 @@ def test_call_command_takes_descriptors_from_protoset_or_proto_files(call, proto
         ("GetBook", ["-d", '{"title": "a"'], "line 1, column 14: invalid JSON"),
         ("GetBook", ["-d", "{}{}"], "library.v1.Library.GetBook takes one request, but 2"),
         ("GetBok", [], "library.v1.Library has no method GetBok; did you mean GetBook?"),
-        ("GetBook", ["-d", "@no/such/file"], "no/such/file: No such file or directory"),
-        ("GetBook", ["--protoset", "no/such/file"], "--protoset no/such/file: No such file or directory"),
+        ("GetBook", ["-d", "@no-such-file"], "no-such-file: No such file or directory"),
+        ("GetBook", ["--protoset", "no-such-file"], "--protoset no-such-file: No such file or directory"),
         ("GetBook", ["--protoset", __file__], "is not a descriptor set"),
         ("GetBook", ["--proto", "no/such.proto"], "'no/such.proto' is no file"),
         ("GetBook", ["--max-time", "nan"], "--max-time is nan"),
@@ -222,7 +221,7 @@ def test_call_command_exits_1_when_the_connection_is_refused(call):
 
 @pytest.mark.slow
 def test_call_command_prints_responses_while_stdin_is_still_open(foreign):
-    master, slave = pty.openpty()
+    master, slave = os.openpty()
     program = "import sys; from orbit_net.cli import main; sys.exit(main())"
     command = [sys.executable, "-c", program, "call", "--plaintext", "--json", foreign, f"{LIBRARY}/Talk", "-d", "-"]
     with subprocess.Popen(command, stdin=slave, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -257,7 +256,7 @@ def test_cli_tls_options_connect_or_explain_the_failure(peer, protoset, certific
             (["--cacert", ca, *identity, "--authority", "elsewhere.example"], 1, "elsewhere.example"),
             (identity, 1, "certificate"),
             (["--cacert", ca], 1, "certificate"),
-            (["--cacert", "no/such/file"], 1, "'no/such/file' cannot be read"),
+            (["--cacert", "no-such-file"], 1, "'no-such-file' cannot be read"),
             (["--plaintext"], 1, ""),
             (["--plaintext", *identity], 1, "--cert is a TLS option"),
         ):

@@ -39,6 +39,7 @@ def test_forgotten_plaintext_option_is_named_in_the_error(foreign, capsys, comma
     assert "--plaintext" in "".join(capsys.readouterr())
 
 
+@pytest.mark.posix("Unix sockets")
 def test_unix_option_takes_the_target_as_a_socket_path(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     with Server([GrpcHealthService(HealthRegistry())]) as server:

@@ -1,7 +1,6 @@
 """Invalid arguments are rejected with their name and value."""
 
 import math
-import signal
 import threading
 from datetime import timedelta
 
@@ -34,6 +33,7 @@ from orbit_net.status import Status
 from support.cluster import cluster
 from support.echo import Echo, EchoStub, RawCodec, running
 from support.memory import in_memory
+from support.platforms import SPARE_SIGNAL
 
 STREAMS = ["unary", "count", "sum", "chat"]
 LATE = [0, 0.0, -1, -0.5, -math.inf, timedelta(0), timedelta(seconds=-1)]
@@ -311,7 +311,7 @@ def test_stop_on_signals_is_rejected_outside_the_main_thread(anyio_backend):
     async def serve():
         async with Server([Echo()]) as server:
             with pytest.raises(ConfigurationError, match=r"'side'.* main thread"):
-                await stop_on_signals(server, signals=(signal.SIGUSR1,))
+                await stop_on_signals(server, signals=(SPARE_SIGNAL,))
             caught.append(True)
 
     thread = threading.Thread(target=lambda: anyio.run(serve, backend=anyio_backend), name="side")

@@ -187,6 +187,7 @@ async def test_channelz_sockets_report_addresses_and_counters_on_both_sides(watc
     assert (await watched.told_socket(client.ref)).data.streams_failed == 1
 
 
+@pytest.mark.posix("Unix sockets")
 async def test_channelz_lists_a_listen_socket_per_server_address(watched, tmp_path):
     server, target = await watched.server()
     path = str(tmp_path / "socket")
