@@ -193,8 +193,11 @@ async def test_fake_orbit_rs_raft_serves_only_request_vote_and_append_entries(ve
 async def test_two_fake_orbit_rs_nodes_elect_a_leader_over_grpc():
     async with OrbitRsNode(name="a") as one, OrbitRsNode(name="b") as other:
         nodes = (one, other)
-        for node, peer in (nodes, nodes[::-1]):
-            raft = OrbitRsRaft(node.name, [peer.name], random=Random(node.name), now=anyio.current_time())
+        # Different timeouts: after a split vote, such a node rejects the other until that one campaigns twice in a row.
+        for node, peer, election in ((one, other, (0.15, 0.3)), (other, one, (1, 2))):
+            raft = OrbitRsRaft(
+                node.name, [peer.name], random=Random(node.name), now=anyio.current_time(), election=election
+            )
             node.consensus.raft, node.consensus.addresses = raft, {peer.name: peer.target}
             assert isinstance(node.consensus, OrbitRsConsensus)
         async with anyio.create_task_group() as tasks:
