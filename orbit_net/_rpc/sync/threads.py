@@ -134,7 +134,9 @@ class Threads:
 
         if not self._green:
             # Not the application's loop policy, which may give a loop that is shared or patched.
-            factory = None if sys.platform == "win32" else asyncio_module().SelectorEventLoop
+            factory = (
+                asyncio_module().ProactorEventLoop if sys.platform == "win32" else asyncio_module().SelectorEventLoop
+            )
             anyio.run(with_executor, backend_options={"loop_factory": factory})
             return
         outer = _LoopState()
