@@ -12,7 +12,8 @@ def oldest() -> dict[str, str]:
     """Return the lower bound of each dependency."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     wanted = map(Requirement, [*project["dependencies"], *project["optional-dependencies"]["trio"]])
-    return {one.name: next(each.version for each in one.specifier if each.operator == ">=") for one in wanted}
+    here = [one for one in wanted if one.marker is None or one.marker.evaluate()]
+    return {one.name: next(each.version for each in one.specifier if each.operator == ">=") for one in here}
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ assert "betterproto2" not in sys.modules
 
 
 @pytest.mark.once
+@pytest.mark.once
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("implementation", "mode", "loaded"),
