@@ -70,9 +70,10 @@ def public() -> dict[str, list[str]]:
 
 def _names(module: str) -> list[str]:
     """Return the public names. The adapter's ``__all__`` is grpcio's, which leaves some out."""
-    found = vars(import_module(module))
-    names = list(found.get("__all__", ()))
+    imported = import_module(module)
+    names = list(vars(imported).get("__all__", ()))
     if module.startswith("orbit_net.grpcio"):
+        found = {name: getattr(imported, name) for name in dir(imported)}  # some are imported on first use
         ours = [
             name for name, value in found.items() if getattr(value, "__module__", "").startswith("orbit_net.grpcio")
         ]
