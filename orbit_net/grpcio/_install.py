@@ -46,6 +46,15 @@ class _Aliases:
         sys.modules[module.__name__] = import_module(_ADAPTER + module.__name__.removeprefix("grpc"))
 
 
+def alias(name: str) -> None:
+    """Give an imported module of the adapter its ``grpc`` name too, if the adapter is installed.
+
+    Otherwise the first ``import grpc.aio`` would assign ``grpc.aio`` again, and so undo a patch of that attribute.
+    """
+    if name in sys.modules and sys.modules.get("grpc") is import_module(_ADAPTER):
+        sys.modules.setdefault("grpc" + name.removeprefix(_ADAPTER), sys.modules[name])
+
+
 def install() -> None:
     """Make ``import grpc`` import this package, in this process. Calling it again has no effect.
 
@@ -68,3 +77,5 @@ def install() -> None:
         for module in adapter, _grpcio_metadata:
             vars(module)["__version__"] = vars(current)["__version__"]
     sys.modules["grpc"] = adapter
+    for package in "aio", "experimental":
+        alias(f"{_ADAPTER}.{package}")

@@ -11,6 +11,7 @@ import pytest
 import orbit_net
 from orbit_net import grpcio
 from orbit_net.cli import main
+from support.programs import output_of
 
 
 @pytest.fixture
@@ -40,6 +41,25 @@ def test_installing_the_grpcio_shim_redirects_every_grpc_submodule(without_grpc,
     module = import_module(f"grpc{name}")
     assert module is import_module(f"orbit_net.grpcio{name}")
     assert module.__spec__.name == f"orbit_net.grpcio{name}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("early", [False, True])
+@pytest.mark.parametrize("name", ["aio", "experimental", "server", "aio.Server"])
+def test_patch_survives_first_imports_and_leaves_no_trace(name, early):
+    program = f"""
+from unittest import mock
+from orbit_net import grpcio
+if {early}:
+    grpcio.{name}
+grpcio.install()
+import grpc
+with mock.patch("grpc.{name}") as patched:
+    import grpc.aio, grpc.experimental.aio, grpc._server
+    print(grpc.{name} is patched)
+print(grpc.{name} is patched, issubclass(grpc.aio._server.Server, grpc.aio.Server))
+"""
+    assert " ".join(output_of(program)) == "True False True"
 
 
 def test_missing_submodule_is_reported_under_its_grpc_name(without_grpc):

@@ -12,6 +12,7 @@ from orbit_net.grpcio._cython.cygrpc import (
     init_grpc_aio,
     shutdown_grpc_aio,
 )
+from orbit_net.grpcio._install import alias as _alias
 from orbit_net.grpcio.aio._base_call import (
     Call,
     RpcContext,
@@ -85,3 +86,5 @@ __all__ = [
     "server",
     "shutdown_grpc_aio",
 ]
+
+_alias(__name__)

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from grpclib.exceptions import GRPCError
 
-import orbit_net.grpcio.aio._base_server as _base_server
 from orbit_net._base.aio.backend import block_of_this_task, is_loop_shutdown
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import close_iterator, reraise_fatal
@@ -22,6 +21,8 @@ from orbit_net.grpcio._cython.cygrpc import EOF, AbortError, UsageError
 from orbit_net.grpcio._handlers import _HandlerCallDetails, behavior_of
 from orbit_net.grpcio._server_core import BaseServer, shut_down
 from orbit_net.grpcio._servicers import NOT_FOUND, BaseServicers, run_callbacks, submit_callbacks
+from orbit_net.grpcio.aio._base_server import Server as AbstractServer
+from orbit_net.grpcio.aio._base_server import ServerInterceptor, public
 from orbit_net.grpcio.aio._context import AsyncContext, ClosedError, MigrationContext, RequestIterator, unexpected
 from orbit_net.grpcio.aio._tasks import Background
 from orbit_net.status import Status
@@ -63,7 +64,7 @@ class _Cancellation:
             self.block.interrupt()
 
 
-@_base_server.public
+@public
 class Servicers(BaseServicers):
     """Servicers written for ``grpc.aio.server()``, as one service of a native server. Not part of grpcio.
 
@@ -75,13 +76,13 @@ class Servicers(BaseServicers):
         self,
         migration_thread_pool: Executor | None = None,
         *,
-        interceptors: Sequence[_base_server.ServerInterceptor] | None = None,
+        interceptors: Sequence[ServerInterceptor] | None = None,
         maximum_concurrent_rpcs: int | None = None,
     ) -> None:
         super().__init__(migration_thread_pool, interceptors, maximum_concurrent_rpcs)
         self._find: Callable[..., Any] = self._find_last
         for interceptor in reversed(self._interceptors):
-            if not isinstance(interceptor, _base_server.ServerInterceptor):
+            if not isinstance(interceptor, ServerInterceptor):
                 raise ValueError(f"{interceptor!r} is not a grpc.aio.ServerInterceptor")
             self._find = partial(interceptor.intercept_service, self._find)
 
@@ -164,14 +165,14 @@ async def _fail(context: AsyncContext, error: BaseException) -> None:
         await context._send_status(*unexpected(error, context._code, call.method))
 
 
-class Server(BaseServer, _base_server.Server):
+class Server(BaseServer, AbstractServer):
     """The async server. It belongs to the event loop in which it is started. Ray Serve subclasses it."""
 
     def __init__(
         self,
         thread_pool: Executor | None,
         generic_handlers: Sequence[GenericRpcHandler] | None,
-        interceptors: Sequence[_base_server.ServerInterceptor] | None,
+        interceptors: Sequence[ServerInterceptor] | None,
         options: Sequence[tuple[str, Any]] | None,
         maximum_concurrent_rpcs: int | None,
         compression: Compression | None,
@@ -250,7 +251,7 @@ class Server(BaseServer, _base_server.Server):
 def server(
     migration_thread_pool: Executor | None = None,
     handlers: Sequence[GenericRpcHandler] | None = None,
-    interceptors: Sequence[_base_server.ServerInterceptor] | None = None,
+    interceptors: Sequence[ServerInterceptor] | None = None,
     options: Sequence[tuple[str, Any]] | None = None,
     maximum_concurrent_rpcs: int | None = None,
     compression: Compression | None = None,

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from orbit_net.grpcio._common import unsupported as _unsupported
 from orbit_net.grpcio._credentials import insecure_channel_credentials
+from orbit_net.grpcio._install import alias as _alias
 from orbit_net.grpcio._simple_stubs import stream_stream, stream_unary, unary_stream, unary_unary
 from orbit_net.grpcio.experimental import aio as aio
 
@@ -74,3 +75,6 @@ def wrap_server_method_handler(wrapper: Callable[[Any], Any], handler: Any) -> A
     handler = copy(handler)
     setattr(handler, name, wrapped)
     return handler
+
+
+_alias(__name__)
