@@ -393,8 +393,11 @@ def read_entry(source: Source, field: Field, *, counted: bool = False) -> None:
     source.line("position = stop")
 
 
-def write_entry(source: Source, field: Field, key: Kind, *, counted: bool) -> None:
-    """Add the decoder of one map entry, a message of a key and a value that drops what else it has."""
+def write_entry(source: Source, field: Field, key: Kind, *, counted: bool, create: bool = True) -> None:
+    """Add the decoder of one map entry, a message of a key and a value that drops what else it has.
+
+    Without ``create``, a missing message value is None.
+    """
     label = str(field.number)
     with source.block(f"def entry_{label}(data, position, end, depth, state):"):
         with source.block("if not depth:"):
@@ -408,7 +411,7 @@ def write_entry(source: Source, field: Field, key: Kind, *, counted: bool) -> No
             16 | field.kind.wire: lambda: read_value(source, field.kind, label, "value", counted=counted),
         }
         read_rest(source, cases, lambda: None, counted=counted)
-        if field.kind.type == "message":
+        if field.kind.type == "message" and create:
             with source.block("if value is None:"):
                 wrapped = ".to_wrapped()" if field.kind.wrapper else ""
                 source.line(f"value = decode_{label}(b'', 0, 0, depth - 1, state){wrapped}")

@@ -50,6 +50,10 @@ def matches_protobuf() -> bool:
     cls = factory.GetMessageClass(pool.FindMessageTypeByName("Sample"))
     row = cls(number=-1, floats=[0.1, -0.0], labels={"k": "é", "": ""}, index={1: cls(text=""), 0: cls()})
     data = cls(child=cls(), rows=[row], other=row).SerializeToString() + b"\x78\x01"  # with an unknown field
+    return _converts_alike(cls, data) and _converts_alike(cls, row.SerializeToString())
+
+
+def _converts_alike(cls: Any, data: bytes) -> bool:
     ours, theirs = parse(cls, data), cls.FromString(data)
     return bool(
         private_state(ours, {}) == private_state(theirs, {})

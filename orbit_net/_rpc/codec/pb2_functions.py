@@ -8,7 +8,7 @@ from __future__ import annotations
 import weakref
 from functools import lru_cache, partial
 from importlib import import_module
-from operator import attrgetter
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from orbit_net._rpc.codec.compilation import bind_later, compile_function
@@ -19,20 +19,31 @@ from orbit_net._rpc.codec.source import Source
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_implementation, _decoder, _listeners, _messages = (
+_implementation, _decoder, _encoder, _listeners, _messages = (
     import_module(f"google.protobuf.internal.{name}")
-    for name in ("api_implementation", "decoder", "message_listener", "python_message")
+    for name in ("api_implementation", "decoder", "encoder", "message_listener", "python_message")
 )
-_bypassed_methods: Final = attrgetter(
-    "__init__", "ByteSize", "IsInitialized", "ListFields", "MergeFromString", "SerializePartialToString"
-)
+_COPIES_MAP_VALUES: Final = "value_encoder" not in _encoder.MapEncoder.__code__.co_varnames
+"""Whether protobuf encodes a copy of each map value, as older versions do."""
+_BYPASSED: Final = {
+    "decode": ("__init__", "_InternalParse"),
+    "encode": (
+        "ByteSize",
+        "IsInitialized",
+        "ListFields",
+        "_InternalSerialize",
+        *(["__init__"] if _COPIES_MAP_VALUES else []),
+    ),
+}
+"""The methods that protobuf calls on messages at any depth. Compiled code fails while one of them is patched."""
 _CACHED: Final = 1024
 """The size of each cache. The classes cannot keep their functions, since they are not ours to change."""
 
 
 def parse(cls: Any, data: bytes) -> Any:
     """Return what ``cls.FromString(data)`` returns."""
-    decode = _compile(cls, _bypassed_methods(cls), "decode", False)
+    _unpatched(cls.MergeFromString)
+    decode = _compile(cls, "decode", False)
     message = decode(data, 0, len(data), _max_depth(), [budget()])
     message._listener = _listeners.NullMessageListener()
     return message
@@ -41,20 +52,22 @@ def parse(cls: Any, data: bytes) -> Any:
 def serialize(message: Any) -> Any:
     """Return what ``message.SerializeToString()`` returns."""
     cls: Any = type(message)
-    encode = _compile(cls, _bypassed_methods(cls), "encode", False)
+    _unpatched(cls.SerializePartialToString)
+    encode = _compile(cls, "encode", False)
     if encode is _unsupported or _implementation.IsPythonDefaultSerializationDeterministic():
         raise Broken
-    if _may_require_fields(cls.DESCRIPTOR) and not message.IsInitialized():
+    if _may_require_fields(cls.DESCRIPTOR) and not _unpatched(cls.IsInitialized)(message):
         raise Broken
     return encode(message)
 
 
 @lru_cache(_CACHED)
-def _compile(cls: Any, methods: tuple[Any, ...], name: str, nested: bool) -> Callable[..., Any]:
+def _compile(cls: Any, name: str, nested: bool) -> Callable[..., Any]:
     descriptor = cls.DESCRIPTOR
-    patched = any(getattr(method, "__globals__", None) is not vars(_messages) for method in methods)
-    if patched or descriptor._is_map_entry or descriptor.GetOptions().message_set_wire_format:
+    if descriptor._is_map_entry or descriptor.GetOptions().message_set_wire_format:
         return _unsupported
+    # An exception is not cached, so the class is compiled once the patch is gone.
+    methods = {method: _unpatched(getattr(cls, method)) for method in _BYPASSED[name]}
     source, fields = Source(), fields_of(cls)
     source.constants.update({f"FIELD_{one.number}": one for one in descriptor.fields}, Message=cls, proxy=weakref.proxy)
     source.constants.update(
@@ -64,15 +77,24 @@ def _compile(cls: Any, methods: tuple[Any, ...], name: str, nested: bool) -> Cal
         prefix=_shortest_prefix,
     )
     if name == "decode":
-        write_decoder(source, fields, cls)
+        write_decoder(source, fields, cls, methods)
     else:
-        write_encoder(source, fields, cls, nested=nested)
+        if _COPIES_MAP_VALUES and not nested:  # the values must not cache their sizes, so protobuf encodes them
+            fields = [field for field in fields if not (field.key and field.kind.type == "message")]
+        write_encoder(source, fields, cls, methods, nested=nested)
     function = compile_function(cls, source, name)
     for field in fields:
         if field.kind.type == "message":
-            inner = partial(_compile, field.kind.cls, _bypassed_methods(field.kind.cls), name, name == "encode")
+            inner = partial(_compile, field.kind.cls, name, name == "encode")
             bind_later(function, f"{name}_{field.number}", inner)
     return function
+
+
+def _unpatched(method: Any) -> Any:
+    """Return a method if it is protobuf's own. Only its type gives away a proxy, such as wrapt's."""
+    if type(method) is not FunctionType or method.__globals__ is not vars(_messages):
+        raise Broken
+    return method
 
 
 def _max_depth() -> int:

@@ -1,7 +1,7 @@
 """Generates the encoder and decoder of a pure-Python google.protobuf class, from the parts of our own generators.
 
 Both leave a message's private attributes exactly as protobuf's own code does, because later mutations depend on them.
-They pass unknown fields, extensions and groups to protobuf, and raise ``Broken`` for what is rarer still.
+They pass extensions and groups to protobuf, and raise ``Broken`` for what is rarer still.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ _TYPES: Final = (
 """The types by their number in descriptor.proto. Enum values are plain numbers."""
 _FLOATS: Final = ("float", "double")
 _DELEGATE: Final = "delegate(message, data, start, position, depth)"
+_BLOCK: Final = 16
+"""The number of fields that the encoder of a wide message skips with one test."""
 
 
 def fields_of(cls: Any) -> list[Field]:
@@ -59,16 +61,17 @@ def _kind(declared: Any) -> Kind:
     return Kind(_TYPES[declared.type], declared.message_type and declared.message_type._concrete_class)
 
 
-def write_decoder(source: Source, fields: list[Field], cls: Any) -> None:
+def write_decoder(source: Source, fields: list[Field], cls: Any, methods: dict[str, Any]) -> None:
     """Add ``decode``, which is called like the decoder of our own classes. Its caller sets the message's listener."""
     cases: Cases = {}
     for field in fields:
         if field.key:
-            write_entry(source, field, field.key, counted=False)
+            write_entry(source, field, field.key, counted=False, create=False)
         cases[field.tag(2 if field.key else None)] = partial(_read_one, source, field)
         if field.repeated and field.kind.packable:
             cases[field.tag(2)] = partial(_read_many, source, field)
     with source.block("def decode(data, position, end, depth, state, message=None):"):
+        _check_methods(source, methods)
         source.lines(
             "if depth <= 0 or message is not None: raise Broken",
             "message = new(Message)",
@@ -84,8 +87,25 @@ def write_decoder(source: Source, fields: list[Field], cls: Any) -> None:
             source.line("message._frozen = False")
         source.lines(*(f"values_{field.number} = None" for field in fields if field.repeated or field.key))
         read_in_order(source, fields, cases)
-        read_rest(source, cases, lambda: source.line(_DELEGATE))
+        read_rest(source, cases, partial(_read_unknown, source, cls))
         source.line("return message")
+
+
+def _check_methods(source: Source, methods: dict[str, Any]) -> None:
+    """Fail unless the class still has these methods."""
+    for name, method in methods.items():
+        source.line(f"if Message.{name} is not {source.constant(f'METHOD_{name}', method)}: raise Broken")
+
+
+def _read_unknown(source: Source, cls: Any) -> None:
+    """Keep an unknown field, unless it is a group or may be an extension."""
+    source.line(f"if {cls.DESCRIPTOR.is_extendable} or tag & 7 == 3: {_DELEGATE}")
+    with source.block("else:"):
+        source.lines(
+            "if not message._unknown_fields: message._unknown_fields = []",
+            "middle = start + 1 if tag < 128 else prefix(data, start)[1]",
+            "message._unknown_fields.append((data[start:middle], data[middle:position]))",
+        )
 
 
 def _read_one(source: Source, field: Field) -> None:
@@ -102,7 +122,9 @@ def _read_one(source: Source, field: Field) -> None:
     if kind.type == "message":
         if single:
             source.line(f"if {name} in fields: raise Broken")
-        source.line(f"value._listener = {f'OneofListener(message, {name})' if field.group else 'listener'}")
+        if field.key:
+            usual.append("value is not None")  # the state of an omitted value depends on the version of protobuf
+        store.append(f"value._listener = {f'OneofListener(message, {name})' if field.group else 'listener'}")
     elif kind.type in _FLOATS:
         usual.append("value == value")  # protobuf drops the sign and payload of a NaN
     elif kind.cls:
@@ -136,30 +158,46 @@ def _store_if(source: Source, field: Field, conditions: list[str], store: list[s
         source.line(f"else: {'raise Broken' if field.group else _DELEGATE}")
 
 
-def write_encoder(source: Source, fields: list[Field], cls: Any, *, nested: bool) -> None:
+def write_encoder(source: Source, fields: list[Field], cls: Any, methods: dict[str, Any], *, nested: bool) -> None:
     """Add ``def encode(message)``, which ignores missing required fields. A ``nested`` message caches its size."""
     declared = cls.DESCRIPTOR.fields_by_number
-    # Whether the values of an outermost map cache their sizes depends on the version of protobuf.
-    fields = [field for field in fields if nested or not (field.key and field.kind.type == "message")]
     with source.block("def encode(message):"):
+        _check_methods(source, methods)
         source.lines("parts = []", "fields = message._fields")
         others = cls.DESCRIPTOR.is_extendable or len(fields) < len(declared)
         known = source.constant("KNOWN", frozenset(declared[field.number] for field in fields))
         with source.block(f"if {others} and not {known}.issuperset(fields):"):
             if nested:
                 source.line("message.ByteSize()")
-            source.line("data = message.SerializePartialToString()")
+            source.line("message._InternalSerialize(parts.append)")
         with source.block("else:"):
-            for field in fields:
-                with source.block(f"if FIELD_{field.number} in fields:"):
-                    _write_field(source, field)
-            source.lines("for unknown in message._unknown_fields: parts += unknown", "data = b''.join(parts)")
+            if len(fields) > 3 * _BLOCK:
+                _write_blocks(source, fields, declared)
+            else:
+                _write_fields(source, fields)
+            source.line("for unknown in message._unknown_fields: parts += unknown")
+        source.line("data = b''.join(parts)")
         if nested:
             with source.block("if message._cached_byte_size_dirty:"):
                 source.line("message._cached_byte_size = len(data)")
                 source.line("message._cached_byte_size_dirty = message._listener_for_children.dirty = False")
             source.line("elif message._cached_byte_size != len(data): raise Broken")
         source.line("return data")
+
+
+def _write_blocks(source: Source, fields: list[Field], declared: Any) -> None:
+    """Write only the blocks in which a field is set. Wide messages are mostly sparse, like a large oneof."""
+    source.constant("block_of", {declared[field.number]: at - at % _BLOCK for at, field in enumerate(fields)}.get)
+    source.line("blocks = {*map(block_of, fields)}")
+    for start in range(0, len(fields), _BLOCK):
+        with source.block(f"if {start} in blocks:"):
+            _write_fields(source, fields[start : start + _BLOCK])
+
+
+def _write_fields(source: Source, fields: list[Field]) -> None:
+    for field in fields:
+        with source.block(f"if FIELD_{field.number} in fields:"):
+            _write_field(source, field)
 
 
 def _write_field(source: Source, field: Field) -> None:

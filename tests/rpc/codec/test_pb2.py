@@ -13,7 +13,7 @@ from operator import call
 from unittest import mock
 
 import pytest
-from google.protobuf import descriptor_pool, message_factory
+from google.protobuf import descriptor_pool, message_factory, struct_pb2
 from google.protobuf.internal import api_implementation, decoder, python_message
 
 from orbit_net import grpcio
@@ -49,7 +49,8 @@ message Old {
 extend Old { optional int32 extra = 100; repeated Old extras = 101; }
 message Holder { repeated Needy needy = 1; map<int32, Needy> unchecked = 2; }
 """
-NAMES = ["Scalars", "Presence", "Lists", "Unpacked", "Maps", "WellKnown", "Everything", "Old", "Holder"]
+PROTO2 += f"message Wide {{ {''.join(f'optional int32 f{number} = {number};' for number in range(70, 0, -1))} }}"
+NAMES = ["Scalars", "Presence", "Lists", "Unpacked", "Maps", "WellKnown", "Everything", "Old", "Holder", "Wide"]
 
 
 @pytest.fixture(autouse=True)
@@ -162,6 +163,11 @@ def test_corrupt_or_merged_input_gives_the_result_or_error_of_protobuf(classes, 
         pytest.param("Scalars", bytearray(b"\x7a\x01x"), id="bytearray"),
         pytest.param("Lists", b"\x12\x04" + b"\xff" * 4, id="packed NaN"),
         pytest.param("Lists", b"\x12\x08" + struct.pack("<2f", math.inf, -math.inf), id="both infinities"),
+        pytest.param("Wide", b"\xb0\x04\x01\x80\x01\x01", id="sparse wide message"),
+        pytest.param("Holder", b"\x08\x80\x00\xfa\x7f\x81\x00x\x1d1234\x1b\x08\x01\x1c", id="unknown fields"),
+        pytest.param("Holder", b"\x18" + b"\xff" * 10 + b"\x01", id="unknown varint that is too long"),
+        pytest.param("Holder", b"\x1a\x80\x80\x80\x80\x10", id="unknown field of 4 GiB"),
+        pytest.param("Holder", b"\x00\x00", id="field number zero"),
         pytest.param("Lists", b"\x1a\x00", id="empty packed field"),
         pytest.param("Old", b"\x08\x07\x10\x07\x1a\x02\x01\x07\x18\x01\x22\x02\x10\x07", id="unknown enum numbers"),
         pytest.param("Old", b"\x50\x07", id="unknown enum number in a oneof"),
@@ -198,6 +204,60 @@ def test_method_that_is_patched_after_compilation_is_still_called(method):
     assert codec.encode(cls(), cls) == b""
     with mock.patch.object(cls, method, return_value=b"patched"):
         assert codec.encode(cls(), cls) == b"patched"
+
+
+class Spy:
+    """Counts the calls of a method. Like a wrapper of wrapt, it equals the method and has its attributes."""
+
+    def __init__(self, method):
+        self.method, self.calls = method, 0
+
+    def __getattr__(self, name):
+        return getattr(self.method, name)
+
+    def __eq__(self, other):
+        return self.method == other
+
+    def __hash__(self):
+        return hash(self.method)
+
+    def __get__(self, instance, owner):
+        self.calls += instance is not None
+        return self if instance is None else self.method.__get__(instance)
+
+
+@pytest.mark.parametrize("compiled_first", [False, True])
+@pytest.mark.parametrize("patched", [struct_pb2.ListValue, struct_pb2.Value], ids=["outer", "nested"])
+@pytest.mark.parametrize(
+    "method",
+    [
+        "__init__",
+        "ByteSize",
+        "IsInitialized",
+        "ListFields",
+        "MergeFromString",
+        "SerializePartialToString",
+        "_InternalParse",
+        "_InternalSerialize",
+    ],
+)
+def test_patch_is_called_as_by_protobuf_and_compiled_code_resumes(compiled_calls, method, patched, compiled_first):
+    def echo(run):
+        data = b"\x0a\x02\x20\x01" * 2
+        assert run(run(struct_pb2.ListValue.FromString, data).SerializeToString) == data
+
+    def count(run):
+        with mock.patch.object(patched, method, Spy(getattr(patched, method))) as spy:
+            echo(run)
+        return spy.calls
+
+    pb2_functions._compile.cache_clear()
+    if compiled_first:
+        echo(pb2_dispatch.dispatch)
+    assert count(pb2_dispatch.dispatch) == count(call)
+    compiled_calls.clear()
+    echo(pb2_dispatch.dispatch)
+    assert compiled_calls == ["parse", "serialize"]
 
 
 def test_exception_of_a_signal_handler_is_not_taken_for_a_failure_of_compiled_code(monkeypatch):
