@@ -7,6 +7,7 @@ import sys
 PROGRAM = """
 from unittest import mock
 import proto
+from google.protobuf.internal import python_message
 from orbit_net._rpc.codec.codec import run_serializer
 
 class Row(proto.Message):
@@ -19,8 +20,9 @@ class Custom(proto.Message):
 
 row = Row(labels={"k": "v"})
 data = Row.serialize(row)
+assert run_serializer(Row.serialize, row) == data  # the self-check needs protobuf intact
 assert run_serializer(Custom.serialize, Custom()) == b"custom"
-with mock.patch.multiple(Row.pb(), _InternalParse=None, _InternalSerialize=None):  # protobuf's own code would fail
+with mock.patch.multiple(python_message, BytesIO=None, decoder=None):  # protobuf's own code would fail
     assert run_serializer(Row.serialize, row) == run_serializer(Row.serialize, {"labels": {"k": "v"}}) == data
     decoded = run_serializer(Row.deserialize, data)
 print(type(decoded) is Row and decoded == row)
