@@ -78,4 +78,4 @@ def is_current(text: str, path: Path) -> bool:
         raise CompileError(
             Mistake("is not generated and would be overwritten; move it, or choose another name", str(path))
         )
-    return found == text.encode()
+    return found.replace(b"\r\n", b"\n") == text.encode()

@@ -98,7 +98,7 @@ def generated_modules(directory: Path) -> list[str]:
 
 def generated_text(path: Path) -> str:
     """Return the text of a generated file; an empty one for a file that is missing or hand-written."""
-    text = (_text(path) or "").replace("\r\n", "\n")
+    text = _text(path) or ""
     return text if is_generated(text) else ""
 
 
@@ -112,8 +112,8 @@ def _serves(found: str | None, wanted: str) -> bool:
 
 
 def _text(path: Path) -> str | None:
-    # Bytes, not text: a file with other line ends differs.
-    return path.read_bytes().decode("utf-8", "replace") if path.is_file() else None
+    # With git's autocrlf, a checkout has CRLF line ends.
+    return path.read_bytes().decode("utf-8", "replace").replace("\r\n", "\n") if path.is_file() else None
 
 
 def _generated(folder: Path, top: Path, is_package: Callable[[Path], bool]) -> Iterator[str]:

@@ -121,3 +121,21 @@ def test_generated_code_needs_no_compiler() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], cwd=os.sep, capture_output=True, text=True, check=False)
     assert (done.stdout, done.stderr) == ("[]\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--style=grpcio", "--openapi={}/api.json"])
+def test_checkout_with_crlf_is_up_to_date_and_can_be_pruned(tmp_path: Path, option: str) -> None:
+    protos, out = tmp_path / "protos", tmp_path / "out"
+    protos.mkdir()
+    for name in "ab":
+        text = f'syntax = "proto3"; package {name}; message M {{}} service S {{ rpc Get(M) returns (M); }}'
+        (protos / f"{name}.proto").write_text(text, encoding="utf-8")
+    option = option.format(out)
+    assert _gen(protos, out, option) == 0
+    for path in out.rglob("*.*"):
+        path.write_bytes(path.read_bytes().replace(b"\n", b"\r\n"))
+    assert _gen(protos, out, option, "--check") == 0
+    (protos / "b.proto").unlink()
+    assert _gen(protos, out, option, "--prune") == 0
+    assert not list(out.glob("b*"))
