@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import tomllib
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.switches import SWITCHES
+from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import shown
 from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
@@ -200,8 +200,7 @@ def _of_file(file: Path) -> Iterator[_Assignment]:
 def _text(file: Path) -> str:
     try:
         data = file.read_bytes()
-        # Editors on Windows write a byte order mark, and PowerShell 5 redirects in UTF-16.
-        return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+        return data.decode(encoding_of(data))
     except OSError as error:
         raise _unreadable(str(file), f"the file cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:

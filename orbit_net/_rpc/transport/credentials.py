@@ -18,6 +18,7 @@ from orbit_net._base.aio.threads import run_blocking
 from orbit_net._base.fork import reset_in_child
 from orbit_net._base.permissions import warn_of_readers
 from orbit_net._base.public import set_module
+from orbit_net._base.text_files import encoding_of
 from orbit_net._rpc.transport.memory_file import memory_file
 from orbit_net._rpc.transport.tls import TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.tls_stream import TlsStream
@@ -98,9 +99,9 @@ def _load_pair(context: ssl.SSLContext, config: TlsConfig) -> None:
     key = certificate if config.private_key in (None, "") else config.private_key
     assert key is not None
     chain, secret = _read(certificate, "certificate"), _read(key, "private key")
-    if b"-----BEGIN CERTIFICATE-----" not in chain:
+    if b"-----BEGIN CERTIFICATE-----" not in _narrow(chain):
         raise ConfigurationError(f"the certificate {_name(certificate)} holds no PEM certificate")
-    if b"PRIVATE KEY-----" not in secret:
+    if b"PRIVATE KEY-----" not in _narrow(secret):
         raise ConfigurationError(f"the private key {_name(key)} holds no PEM key")
 
     def no_password() -> NoReturn:  # without this, OpenSSL asks on the terminal
@@ -145,6 +146,7 @@ def _load_default_roots(context: ssl.SSLContext) -> None:
 
 
 def _trust(context: ssl.SSLContext, content: bytes, where: str) -> None:
+    content = _narrow(content)
     if b"-----BEGIN CERTIFICATE-----" not in content:
         raise ConfigurationError(f"the ca {where} holds no PEM certificate")
     try:
@@ -161,7 +163,13 @@ def _name(source: Pem) -> str:
 
 def _path(source: Pem, content: bytes) -> AbstractContextManager[File]:
     file = file_of(source)
-    return memory_file(content) if file is None else nullcontext(file)
+    # OpenSSL cannot read a file in UTF-16.
+    return memory_file(_narrow(content)) if file is None or encoding_of(content) == "utf-16" else nullcontext(file)
+
+
+def _narrow(content: bytes) -> bytes:
+    """Convert PEM in UTF-16 to UTF-8."""
+    return content.decode("utf-16", "replace").encode() if encoding_of(content) == "utf-16" else content
 
 
 def _read(source: Pem, what: str) -> bytes:

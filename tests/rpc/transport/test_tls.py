@@ -9,7 +9,7 @@ from unittest.mock import ANY
 import anyio
 import pytest
 
-from orbit_net._rpc.transport.credentials import signature
+from orbit_net._rpc.transport.credentials import build_context, signature
 from orbit_net._rpc.transport.memory_file import memory_file
 from orbit_net.client import Channel, TlsMaterial
 from orbit_net.errors import ConfigurationError, RpcError
@@ -362,3 +362,14 @@ async def test_default_roots_are_read_from_the_grpc_environment_variable(site, t
         monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(tmp_path / name))
         assert await outcome(site.for_server(), TlsConfig()) == "ok"
     assert "ignoring GRPC_DEFAULT_SSL_ROOTS_FILE_PATH" in caplog.text
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_pem_with_a_bom_and_crlf_is_loaded(site, tmp_path, encoding):
+    path = tmp_path / "pair.pem"
+    text = "\ufeff" + (site.server.chain + site.server.key_pem()).decode()
+    path.touch(0o600)
+    path.write_text(text, encoding=encoding, newline="\r\n")
+    for pem in (path, path.read_bytes()):
+        context = build_context(TlsConfig(certificate=pem, ca=pem), server=False)
+        assert context.cert_store_stats()["x509"] == text.count("BEGIN CERTIFICATE")

@@ -12,6 +12,7 @@ from grpclib.const import Cardinality, Handler
 
 import orbit_net.cli
 from orbit_net._tools.cli.encoding import tolerate_any_output
+from orbit_net._tools.cli.requests import open_input
 from orbit_net.cli import main
 from orbit_net.compiler.frontend.wire import delimited
 from orbit_net.server import Server, Service, current_call
@@ -123,3 +124,12 @@ def test_describe_reads_a_proto_file_in_another_encoding(encoding, tmp_path, cap
     (tmp_path / "e.proto").write_text(PROTO, encoding)
     assert main(["describe", f"-I{tmp_path}", "--proto=e.proto", "e.M"]) == 0
     assert "// Größe" in capsys.readouterr().out
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("size", [1, 3, 100])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+async def test_input_with_a_bom_is_decoded_in_chunks_of_any_size(tmp_path, monkeypatch, encoding, size):
+    monkeypatch.setattr("orbit_net._tools.cli.requests._PIECE", size)
+    (tmp_path / "input").write_text('\ufeff["é😀"]', encoding=encoding)
+    assert "".join([text async for text in open_input(f"@{tmp_path / 'input'}")]) == '["é😀"]'
