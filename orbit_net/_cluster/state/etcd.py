@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from contextlib import contextmanager, suppress
+from functools import partial
 from secrets import token_hex
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
@@ -23,19 +24,11 @@ import anyio
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.etcd.client import end_of, revision_of
+from orbit_net._cluster.state import etcd_wire as wire
 from orbit_net._cluster.state.backend import FORMAT, PAGE, check_format, rejection
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Conflict, Due, Record
 from orbit_net.errors import ConnectError, OrbitError, RpcError, StorageError
-from orbit_net.proto.etcdserverpb import (
-    Compare,
-    CompareCompareResult,
-    CompareCompareTarget,
-    DeleteRangeRequest,
-    PutRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
+from orbit_net.proto.etcdserverpb import RangeRequest, RequestOp, TxnRequest
 from orbit_net.proto.etcdserverpb.services import KvStub
 from orbit_net.status import Status
 
@@ -46,7 +39,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.state.backend import Commit, Outcome
     from orbit_net._cluster.state.store import Write
     from orbit_net.client import CallOptions, Channel
-    from orbit_net.proto.etcdserverpb import RangeResponse, TxnResponse
+    from orbit_net.proto.etcdserverpb import RangeResponse
     from orbit_net.proto.mvccpb import KeyValue
 
 ANY_RECORD: Final = re.compile(rb"/[^/:]+:state/actors/(?!#)")
@@ -89,38 +82,38 @@ class StateKeys:
 
     def mark(self) -> TxnRequest:
         """Build the transaction that records the format, unless one is recorded."""
-        return TxnRequest(
-            compare=[_has_version(self.format, 0)],
-            success=[RequestOp(request_put=PutRequest(key=self.format, value=b"%d" % FORMAT))],
-        )
+        return TxnRequest.parse(wire.if_version(self.format, 0) + wire.put(self.format, b"%d" % FORMAT))
 
     def transaction(self, commit: Commit) -> TxnRequest:
         """Build the transaction of one commit."""
-        compare, success = list[Compare](), list[RequestOp]()
+        return TxnRequest.parse(self._encode(commit))
+
+    def encode_batch(self, commits: Sequence[Commit], batch: bytes) -> bytes:
+        """Encode a transaction that nests one for each commit. ``batch`` is its random ID."""
+        operations = [wire.nested(self._encode(commit)) for commit in commits]
+        if any(write.data is not None for commit in commits for write in commit):
+            operations.append(wire.put(self.written, batch))
+        return b"".join(operations)
+
+    def _encode(self, commit: Commit) -> bytes:
+        compare: list[bytes] = []
+        success: list[bytes] = []
         for write in commit:
             key = self.actors + write.actor.encode()
-            compare.append(_has_version(key, write.version))
+            compare.append(wire.if_version(key, write.version))
             if write.version:
-                above = _FENCE % (write.fence + 1)
-                compare.append(
-                    Compare(result=CompareCompareResult.LESS, target=CompareCompareTarget.VALUE, key=key, value=above)
-                )
+                compare.append(wire.if_below(key, _FENCE % (write.fence + 1)))
             if write.data is not None:
                 success += self._operations(key, write)
-        return TxnRequest(compare=compare, success=success)
+        return b"".join(compare + success)
 
-    def _operations(self, key: bytes, write: Write) -> Iterator[RequestOp]:
+    def _operations(self, key: bytes, write: Write) -> Iterator[bytes]:
         due = b"null" if write.due is None else b"%d" % write.due
-        value = b'%s,"due":%s,"record":%s}' % (_FENCE % write.fence, due, write.data)
-        yield RequestOp(request_put=PutRequest(key=key, value=value))
+        yield wire.put(key, b'%s,"due":%s,"record":%s}' % (_FENCE % write.fence, due, write.data))
         if write.previous_due not in (None, write.due):
-            yield RequestOp(request_delete_range=DeleteRangeRequest(key=self.entry(write.previous_due, write.actor)))
+            yield wire.delete(self.entry(write.previous_due, write.actor))
         if write.due not in (None, write.previous_due):
-            yield RequestOp(request_put=PutRequest(key=self.entry(write.due, write.actor)))
-
-
-def _has_version(key: bytes, version: int) -> Compare:
-    return Compare(result=CompareCompareResult.EQUAL, target=CompareCompareTarget.MOD, key=key, mod_revision=version)
+            yield wire.put(self.entry(write.due, write.actor))
 
 
 def _versions(commit: Commit, revision: int) -> list[int]:
@@ -202,16 +195,14 @@ class EtcdBackend:
 
     async def write(self, commits: Sequence[Commit]) -> Sequence[Outcome]:
         """Apply the commits. A lost request is resent: its conditions keep it from being applied twice."""
-        request = TxnRequest(success=[RequestOp(request_txn=self._keys.transaction(commit)) for commit in commits])
         batch = token_hex(16).encode()
-        if any(write.data is not None for commit in commits for write in commit):
-            request.success.append(RequestOp(request_put=PutRequest(key=self._keys.written, value=batch)))
+        request = wire.BatchRequest(partial(self._keys.encode_batch, commits, batch))
         in_doubt = 0
 
-        async def send(channel: Channel, options: CallOptions) -> TxnResponse:
+        async def send(channel: Channel, options: CallOptions) -> wire.BatchResponse:
             nonlocal in_doubt
             try:
-                return await KvStub(channel).txn(request, **options)
+                return await wire.BatchStub(channel).txn(request, **options)
             except OrbitError as error:
                 in_doubt += not _was_not_applied(error)
                 raise
@@ -225,9 +216,9 @@ class EtcdBackend:
                 return [CommitUnknown(text) if one else CommitFailed(text) for one in await self._changes(commits)]
             raise (CommitUnknown if in_doubt else CommitFailed)(text) from error
         outcomes, rejected, doubtful = dict[int, "Outcome"](), list[int](), list[int]()
-        for index, (commit, response) in enumerate(zip(commits, answer.responses[: len(commits)], strict=True)):
-            if response.response_txn is not None and response.response_txn.succeeded:
-                outcomes[index] = _versions(commit, revision_of(answer))
+        for index, (commit, succeeded) in enumerate(zip(commits, answer.succeeded[: len(commits)], strict=True)):
+            if succeeded:
+                outcomes[index] = _versions(commit, answer.revision)
             else:
                 (doubtful if in_doubt and any(write.data is not None for write in commit) else rejected).append(index)
         if doubtful:

@@ -4,6 +4,7 @@ from unittest.mock import ANY
 
 import pytest
 
+from orbit_net._cluster.state.etcd_wire import BatchStub
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record, Write
 from orbit_net.errors import ConnectionLost, StorageError
 from orbit_net.keyspace import KeyspaceConfig
@@ -49,10 +50,10 @@ async def test_etcd_store_rejects_a_newer_format_and_surfaces_invalid_values():
 
 @pytest.mark.parametrize("is_applied", [True, False])
 async def test_etcd_commit_with_a_lost_response_succeeds_only_if_its_own_write_is_found(is_applied, monkeypatch):
-    txn, write = KvStub.txn, Write("A/a", 0, 0, b"1")
+    txn, write = BatchStub.txn, Write("A/a", 0, 0, b"1")
 
     async def lose(stub, request, **options):
-        monkeypatch.setattr(KvStub, "txn", txn)
+        monkeypatch.setattr(BatchStub, "txn", txn)
         await (txn(stub, request, **options) if is_applied else rival.commit([write]))  # the same data
         await rival.commit([Write("A/b", 0, 0, b"2")])
         raise ConnectionLost("the leader died")
@@ -60,7 +61,7 @@ async def test_etcd_commit_with_a_lost_response_succeeds_only_if_its_own_write_i
     async with keyspace_cluster() as cluster, keyspace_store(cluster, "a") as store:
         async with keyspace_store(cluster, "a") as rival:
             await store.prepare()
-            monkeypatch.setattr(KvStub, "txn", lose)
+            monkeypatch.setattr(BatchStub, "txn", lose)
             [found] = await outcomes((store, [write]))
             assert found == ([(await store.load("A/a")).version] if is_applied else CommitUnknown)
 
