@@ -132,7 +132,7 @@ class InvocationRouter:
         elif owner is None or (owner == self._node_id and not self.may_activate(reference)):
             waiting = self.unresolved[reference] = OwnerSearch(invocation.declined)
             waiting.add(invocation, reply_to, attempts)
-            self._tasks.start_soon(self._resolve, reference)
+            self._tasks.start_soon(self._resolve, invocation)
         else:
             self._give(owner, None, invocation, reply_to, attempts)
 
@@ -163,8 +163,9 @@ class InvocationRouter:
             lease = self._lookup.incarnation_of(owner)
             self.send_on(owner, rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
 
-    async def _resolve(self, reference: AddressableReference) -> None:
-        """Look up an actor's owner, then deliver all waiting invocations in order."""
+    async def _resolve(self, first: Invocation) -> None:
+        """Look up an actor's owner, then deliver all waiting invocations in order. ``first`` may be abandoned by now."""
+        reference = first.reference
         reason, owner, claim = "", None, None
         takes = self.takes_actors
         declined = tuple(dict.fromkeys((*self.unresolved[reference].declined, self._node_id)))[:MAX_DECLINED]
@@ -174,7 +175,7 @@ class InvocationRouter:
                 if observed.directory is None:
                     owner, claim = await search()
                 else:
-                    owner, claim = await searched(self.unresolved[reference].waiting[0][0], search)
+                    owner, claim = await searched(first, search)
         except (OrbitError, TimeoutError) as error:
             reason = str(error) or "the directory lookup timed out; check that a majority of its nodes is running"
             if isinstance(error, LeaseExpired):
