@@ -164,7 +164,7 @@ class InvocationRouter:
             self.send_on(owner, rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
 
     async def _resolve(self, first: Invocation) -> None:
-        """Look up an actor's owner, then deliver all waiting invocations in order. ``first`` may be abandoned by now."""
+        """Look up an actor's owner, then deliver all waiting invocations in order. ``first`` may be abandoned."""
         reference = first.reference
         reason, owner, claim = "", None, None
         takes = self.takes_actors

@@ -151,8 +151,9 @@ server = sync.Server([Slow()], codec=RawCodec())
 channel = sync.Channel(target, codec=RawCodec())
 stub = BlockingEchoStub(channel)
 threading.Thread(target=stub.unary, args=[b""], daemon=True).start()
+begun = Slow.begun.wait(50)  # before the stream, which sets it too
 replies = stub.count(b"")
-print(next(replies).decode(), Slow.begun.wait(50))
+print(next(replies).decode(), begun)
 """
     assert run(program) == ["first", "True"]
 
