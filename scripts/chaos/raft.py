@@ -73,7 +73,7 @@ class FaultyCluster(Cluster):
             leaders, applied = ({status[what] for status in found.values()} for what in ("leader", "applied"))
             if len(leaders) > 1 or len(applied) > 1 or None in leaders:
                 return False
-            return not found[leaders.pop()]["newcomers"]
+            return not any(status["newcomers"] for status in found.values())
 
         await until(same, "the nodes have converged")
 

@@ -50,6 +50,12 @@ class Cluster(NodeProcesses[StoreStub]):
                     return str(leader)
             await anyio.sleep(0.005)  # other processes: asking is the only way to know
 
+    async def wait_caught_up(self) -> None:
+        """Wait until each node's vote counts. Before that, a new cluster tolerates no failure."""
+        for stub in self.stubs.values():
+            while (await stub.status(timeout=30.0))["newcomers"]:
+                await anyio.sleep(0.005)
+
     async def term(self) -> int:
         """Return the term of the leader that is known now."""
         status = await self.stubs[await self.leader()].status(timeout=3.0)

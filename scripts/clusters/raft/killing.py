@@ -47,6 +47,7 @@ async def kill_leaders(directory: Path, backend: str, times: int, *, writers: in
             await anyio.sleep(0.005)  # the writers are tasks beside; a condition each would say less
 
     async with Cluster(3, directory, backend) as cluster:
+        await cluster.wait_caught_up()
         async with anyio.create_task_group() as tasks:
             for number in range(writers):
                 tasks.start_soon(write, number)
