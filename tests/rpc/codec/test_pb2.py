@@ -187,7 +187,7 @@ def test_nesting_limit_is_that_of_protobuf(classes, monkeypatch, data):
         assert_same(classes["Old"], data)
 
 
-@pytest.mark.parametrize("value", [None, b"", google.Lists()])
+@pytest.mark.parametrize("value", [None, b"", google.Lists()], ids=["none", "bytes", "message"])
 def test_serializer_treats_an_object_of_another_class_as_protobuf_does(value):
     serializer = google.Scalars.SerializeToString
     assert outcome(run_serializer, serializer, value) == outcome(serializer, value)
