@@ -126,8 +126,12 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "blocking": (
         "Blocking clients and handlers",
-        "The echo of 100 bytes, on one channel.",
-        {"1 thread": _relative("one-thread"), "8 threads": _relative("threads")},
+        "The echo of 100 bytes, or of 3 MB, on one channel.",
+        {
+            "1 thread": _relative("one-thread"),
+            "8 threads": _relative("threads"),
+            "3 MB, 1 thread": _relative("one-thread-3mb", unit=" ms", per=1_000),
+        },
     ),
     "start": (
         "Start-up",

@@ -81,7 +81,7 @@ SECTIONS = {
         ],
     ),
     "blocking": Section(
-        ("one-thread", "threads"),
+        ("one-thread", "threads", "one-thread-3mb"),
         [
             Peer("grpcio", "grpcio_blocking"),
             Peer("orbit_net", "orbit_blocking"),

@@ -17,6 +17,7 @@ Figures = dict[str, float]
 Workloads = dict[str, Callable[[float], Awaitable[Figures]]]
 
 _SMALL = bytes(range(100))
+_LARGE = _SMALL * 30_000
 _TEXT = json.dumps([{"id": n, "name": f"player-{n * 7919 % 1000}", "score": n * 31 % 97} for n in range(200)]).encode()
 
 
@@ -69,11 +70,11 @@ async def _unary(payload: Any, callers: int, connection: Connection, seconds: fl
     return await repeat(call, callers, seconds)
 
 
-async def _blocking(threads: int, call: Callable[[bytes], bytes], seconds: float) -> Figures:
+async def _blocking(payload: bytes, threads: int, call: Callable[[bytes], bytes], seconds: float) -> Figures:
     def caller(_: int) -> int:
         own = Meter(seconds)
         while True:
-            check(call(_SMALL), _SMALL)
+            check(call(payload), payload)
             if not own.count():
                 return own.calls
 
@@ -115,7 +116,7 @@ async def _pipelined(connection: Connection, seconds: float) -> Figures:
 ECHOES = {
     "unary": partial(_unary, _SMALL, 64),
     "one-by-one": partial(_unary, _SMALL, 1),
-    "3mb": partial(_unary, _SMALL * 30_000, 1),
+    "3mb": partial(_unary, _LARGE, 1),
     "text": partial(_unary, _TEXT, 16),
     "ping-pong": _ping_pong,
     "pipelined": _pipelined,
@@ -125,6 +126,7 @@ SHARED = {
     **ECHOES,
     "string": partial(_unary, "x" * 100, 16),
     "one-string": partial(_unary, "x" * 100, 1),
-    "one-thread": partial(_blocking, 1),
-    "threads": partial(_blocking, 8),
+    "one-thread": partial(_blocking, _SMALL, 1),
+    "threads": partial(_blocking, _SMALL, 8),
+    "one-thread-3mb": partial(_blocking, _LARGE, 1),
 }
