@@ -1,17 +1,20 @@
-"""Lets the command line print to non-UTF-8 terminals and pipes, and read UTF-8 arguments in an ASCII locale."""
+"""Lets the command line print to non-UTF-8 terminals and pipes, and read Unicode input in any locale."""
 
 from __future__ import annotations
 
 import codecs
 import io
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.escape import printable
+from orbit_net._base.system import WINDOWS
+from orbit_net._base.text_files import encoding_of
 from orbit_net._tools.cli.failure import CommandError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 _HANDLER: Final = "orbit_net.ascii"
 _STAND_INS: Final = dict(zip("–µ·▼▲↓↑█▉▊▋▌▍▎▏", "-u|v^v^#####|||", strict=True)) | {"…": "...", "≤": "<="}
@@ -48,6 +51,25 @@ def argument_text(argument: str) -> str:
         return argument.encode("utf-8", "surrogateescape").decode()
     except UnicodeError as error:
         raise CommandError("an argument is neither in the locale's encoding nor in UTF-8", 2) from error
+
+
+def input_lines() -> Iterator[str]:
+    """Yield the lines of standard input. Raises :class:`CommandError` for invalid text.
+
+    A byte order mark selects the encoding. Without one it is the locale's, or UTF-8 on Windows and in an ASCII locale.
+    """
+    stream = sys.stdin
+    if isinstance(stream, io.TextIOWrapper) and isinstance(stream.buffer, io.BufferedReader):
+        with suppress(io.UnsupportedOperation):  # an embedding program has already read from it
+            stream.reconfigure(errors="strict")
+            start = stream.buffer.peek(3)
+            has_bom = start.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+            if has_bom or WINDOWS or stream.encoding == "ascii":
+                stream.reconfigure(encoding=encoding_of(start))
+    try:
+        yield from iter(stream.readline, "")
+    except UnicodeDecodeError as error:
+        raise CommandError(f"standard input is not valid {error.encoding.upper()}: {error.reason}", 2) from None
 
 
 def readable(dump: Callable[[bool], str]) -> str:

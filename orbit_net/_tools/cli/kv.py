@@ -1,6 +1,5 @@
 """``orbit-net kv``: read, write and watch keys in the cluster's key space or in etcd, like etcdctl."""
 
-import io
 import re
 import shlex
 import sys
@@ -12,9 +11,9 @@ from typing import Annotated, Any, Final
 import anyio
 import typer
 
-from orbit_net._base.system import WINDOWS
 from orbit_net._cluster.directory.etcd.client import end_of
 from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.encoding import input_lines
 from orbit_net._tools.cli.etcd_output import print_json, print_pair, print_pairs
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
@@ -235,9 +234,7 @@ def txn(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = Fa
 
         printf 'version("job") = 0\\n\\nput job ada\\n\\nget job\\n' | orbit-net kv txn --plaintext localhost:50051
     """
-    if WINDOWS and isinstance(sys.stdin, io.TextIOWrapper):  # UTF-8, as for other commands, not the ANSI code page
-        sys.stdin.reconfigure(encoding="utf-8-sig", errors="surrogateescape")
-    answer: TxnResponse = anyio.run(_ask, "txn", target, read_txn(sys.stdin), connection)
+    answer: TxnResponse = anyio.run(_ask, "txn", target, read_txn(input_lines()), connection)
     if json:
         print_json(answer)
         return

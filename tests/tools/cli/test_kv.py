@@ -64,8 +64,10 @@ def cluster(request):
 def orbit_net(capsysbinary, monkeypatch):
     """Run a command in this process; return its exit status and what it has printed."""
 
-    def run(*arguments, given=""):
-        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(given.encode())))
+    def run(*arguments, given="", encoding="utf-8"):
+        monkeypatch.setattr(
+            sys, "stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(given.encode(encoding))), "ascii")
+        )
         status = main([*arguments[:2], "--plaintext", *arguments[2:]])
         printed = capsysbinary.readouterr()
         return status, printed.out.decode(), printed.err.decode()
@@ -87,6 +89,16 @@ def test_kv_cli_commands_print_keys_and_values(cluster, orbit_net):
     [pair] = json.loads(orbit_net("kv", "get", endpoint, "k", "--json")[1])["kvs"]
     assert (pair["key"], pair["value"], pair["version"]) == ("aw==", "dg==", 1)
     assert [one["name"] for one in json.loads(orbit_net("members", "list", endpoint, "--json")[1])["members"]] == ["m0"]
+
+
+@pytest.mark.parametrize("cluster", [(members, 1)], indirect=True)
+def test_txn_accepts_a_bom_and_crlf_and_rejects_invalid_text(cluster, orbit_net):
+    text = "\r\nput k é\r\nget k\r\n"
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
+        status, printed, _ = orbit_net("kv", "txn", *cluster, given="\ufeff" + text, encoding=encoding)
+        assert (status, printed.split()) == (0, ["SUCCESS", "OK", "k", "é"])
+    status, _, errors = orbit_net("kv", "txn", *cluster, given=text, encoding="cp1252")
+    assert (status, "UTF-8" in errors) == (2, True)
 
 
 @pytest.mark.slow
