@@ -6,6 +6,7 @@ exception, and ``explain`` then finds the cause.
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import nullcontext
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
@@ -81,12 +82,16 @@ def is_plain(cls: Any) -> bool:
 
 
 def read_in_order(source: Source, fields: list[Field], cases: Cases, *, counted: bool = False) -> None:
-    """Read the fields with one-byte tags while they come by number, as encoders write them. That needs no search."""
+    """Read the fields with one-byte tags while they come by number, as encoders write them. That needs no search.
+
+    The alternatives of a oneof are left to :func:`read_rest`: at most one comes, and each takes time to compile.
+    """
+    members = Counter(field.group for field in fields if field.group)
     peek = "tag = data[position] if position < end else 0"
     source.line(peek)
     for field in fields:
         tag = field.tag(2 if field.packed or field.key else None)
-        if tag < 128:
+        if tag < 128 and not (field.group and members[field.group] > 1):
             with source.block(f"{'while' if field.repeated or field.key else 'if'} tag == {tag}:"):
                 _count(source, "position", counted=counted)
                 source.lines("start = position", "position += 1")
