@@ -133,15 +133,20 @@ def _expand(given: str, proto_paths: Sequence[Path], folders: list[Path]) -> Ite
         return
     if path.is_dir():
         folders.append(path)
-        yield from files_below(path, (".proto",))
+        yield from files_below(path, (".proto", ".Proto", ".PROTO"))
     elif path.is_file():
         yield path
     elif below := next((root / path for root in proto_paths if (root / path).exists()), None):
         yield from _expand(str(below), (), folders)
     else:
         # Quoted, or on Windows, where no shell does it.
-        for match in sorted(glob.glob(given, recursive=True)) if glob.has_magic(given) else ():
+        for match in _matches(given) if glob.has_magic(given) else ():
             yield from _expand(match, (), folders)
+
+
+def _matches(pattern: str) -> list[str]:
+    """Expand a pattern. If nothing matches, its brackets are taken literally, as in ``shop [2]/*.proto``."""
+    return sorted(glob.glob(pattern, recursive=True) or glob.glob(pattern.replace("[", "[[]"), recursive=True))
 
 
 def _reason(given: str) -> str:

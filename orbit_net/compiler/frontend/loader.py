@@ -24,7 +24,7 @@ from .well_known import well_known_file
 from .writer import serialize
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from orbit_net.compiler.inputs import Inputs
 
@@ -72,8 +72,17 @@ class Loader:
             self._load(name)
         mistakes = [self._inputs.shown(mistake) for file in self._done.values() for mistake in _mistakes(file)]
         if mistakes:
-            raise CompileError(*mistakes)
+            raise CompileError(*self._case_mismatches(), *mistakes)
         return self.files
+
+    def _case_mismatches(self) -> Iterator[Mistake]:
+        """Yield a mistake for each file that was read twice, because its file system ignores letter case."""
+        names: dict[str, str] = {}
+        for name in self._done:
+            if (first := names.setdefault(name.casefold(), name)) != name:
+                one, other = self._inputs.path_of(first), self._inputs.path_of(name)
+                if one and other and one.samefile(other):
+                    yield Mistake(f'"{first}" and "{name}" are one file: use the same letter case everywhere')
 
     def add(self, name: str, is_wanted: Callable[[str], bool]) -> bool:
         """Compile one more file if its package ``is_wanted``. Return whether it was found, wanted and valid."""
