@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import select
 import signal
 import socket
@@ -9,20 +10,26 @@ import struct
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import anyio
 import anyio.lowlevel
 import pytest
+from anyio.from_thread import start_blocking_portal
 
 from orbit_net._base.aio.overlapped import OverlappedAcceptor, running_proactor
+from orbit_net._cluster.node.kinds import FilePath
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.files import CustomSyncFiles, full_sync
 from orbit_net._cluster.wal.record_log import RecordLog
 from orbit_net._tools.cli.requests import open_input
 from orbit_net.cli import main as command_line
 from orbit_net.client import Channel
-from orbit_net.errors import ConfigurationError, ConnectError
+from orbit_net.compiler.errors import CompileError
+from orbit_net.compiler.frontend.loader import read_protos
+from orbit_net.compiler.inputs import find_inputs
+from orbit_net.errors import ConfigurationError, ConnectError, StorageError
+from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.net import SocketStream, TcpAddress, UnixAddress, connect, listen
 from orbit_net.server import ConnectionLimits, Server, ServerSettings
 from support.echo import Echo, EchoStub, RawCodec, running
@@ -203,7 +210,72 @@ def test_command_whose_output_pipe_is_closed_exits_without_a_traceback():
         assert (process.stderr.read(), process.wait(HANG)) == (b"", 1)
 
 
+@pytest.mark.once
+def test_command_succeeds_without_output_streams_as_under_pythonw(monkeypatch):
+    with (
+        start_blocking_portal() as portal,
+        portal.wrap_async_context_manager(Server([GrpcHealthService(HealthRegistry())])) as server,
+    ):
+        [target] = portal.call(server.listen, "127.0.0.1:0")
+        with monkeypatch.context() as patch:
+            patch.setattr(sys, "stdout", None)
+            patch.setattr(sys, "stderr", None)
+            assert command_line(["health", "--plaintext", target]) == 0
+            sys.stdout.close()
+            sys.stderr.close()
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_terminating_the_reloader_ends_its_child(tmp_path):
+    command = [sys.executable, "-m", "orbit_net.cli", "serve", "shop:services", "--reload"]
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(HANG)
+        (tmp_path / "shop.py").write_text(
+            f"import socket\nsocket.create_connection({server.getsockname()}).recv(1)", "utf-8"
+        )
+        with subprocess.Popen(command, cwd=tmp_path) as reloader:
+            try:
+                child, _ = server.accept()
+            finally:
+                reloader.terminate()
+    with child, suppress(ConnectionResetError):
+        child.settimeout(HANG)
+        assert child.recv(1) == b""
+
+
 # --- files ---
+
+
+@only_windows
+def test_log_on_a_missing_drive_fails_with_its_path():
+    drive = next(f"{letter}:" for letter in "QRSTUVW" if not os.path.exists(f"{letter}:/"))
+    with pytest.raises(StorageError, match=drive), closing(RecordLog(f"{drive}/data", advice="")) as log:
+        log.load()
+
+
+@pytest.mark.parametrize("path", ["$SHOP/data", pytest.param("%SHOP%/data", marks=only_windows)])
+def test_environment_variable_in_a_configured_path_is_kept_with_a_warning(path, monkeypatch, caplog):
+    monkeypatch.setenv("SHOP", "shop")
+    assert FilePath().read(path) == path
+    assert [(record.levelno, record.args) for record in caplog.records] == [(logging.WARNING, (path,))]
+
+
+def test_protos_are_found_below_brackets_and_with_an_upper_case_suffix(tmp_path):
+    folder = tmp_path / "shop [2]"
+    folder.mkdir()
+    for name in ("a.proto", "b.PROTO"):
+        (folder / name).write_text('\nsyntax = "proto3";', "utf-8")
+    assert find_inputs([str(folder)], []).names == ("a.proto", "b.PROTO")
+    assert find_inputs([str(folder / "a*.proto")], [folder]).names == ("a.proto",)
+
+
+@only_windows
+def test_import_in_another_letter_case_is_reported_as_the_cause_of_duplicates(tmp_path):
+    (tmp_path / "money.proto").write_text('syntax = "proto3"; message Money {}', "utf-8")
+    (tmp_path / "shop.proto").write_text('syntax = "proto3"; import "Money.proto";', "utf-8")
+    with pytest.raises(CompileError, match="letter case"):
+        read_protos(find_inputs([str(tmp_path)], []))
 
 
 def test_new_data_directory_causes_no_warning_about_its_mode(tmp_path, caplog):

@@ -9,7 +9,7 @@ import os
 import sys
 from contextlib import asynccontextmanager
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.node.orbit_node import OrbitNode, service_names
 from orbit_net.errors import ConfigurationError
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.config import NodeConfig
     from orbit_net.server import WebSettings
 
+_NOT_A_PATH: Final = "expected a module, not a path; for shop/main.py, write shop.main:OBJECT"
+
 
 def find_application(place: str) -> Any:
     """Import and return the object ``MODULE:OBJECT``. The working directory is added to ``sys.path``.
@@ -33,6 +35,8 @@ def find_application(place: str) -> Any:
     module_name, colon, path = place.partition(":")
     if not module_name or not colon or not path:
         raise ConfigurationError(f"invalid application {place!r}: expected MODULE:OBJECT, such as shop.main:services")
+    if place.startswith(".") or "/" in place or "\\" in place:
+        raise ConfigurationError(f"invalid application {place!r}: {_NOT_A_PATH}")
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
@@ -40,6 +44,8 @@ def find_application(place: str) -> Any:
     except ModuleNotFoundError as error:
         if not f"{module_name}.".startswith(f"{error.name}."):
             raise  # one of the module's own imports is missing
+        if module_name.endswith(".py"):
+            raise ConfigurationError(f"invalid application {place!r}: {_NOT_A_PATH}") from None
         raise ConfigurationError(
             f"module {module_name!r} was not found in {os.getcwd()} or among the installed packages"
         ) from None

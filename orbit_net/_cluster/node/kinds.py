@@ -137,6 +137,8 @@ class FilePath(Text):
             raise WrongValue(value, "the path of a file, not its content")
         if WINDOWS and any(character < " " for character in path):  # TOML reads "C:\temp" with a tab
             raise WrongValue(value, "a path without control characters; in TOML, put backslashes in single quotes")
+        if os.path.expandvars(path) != path:
+            _log.warning("the configured path %r is used as written: environment variables are not expanded", path)
         return _unless_in_use(path, os.path.expanduser(path))
 
     def parse(self, text: str) -> str:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import logging
 import os
 import subprocess
+import sys
 import time
+from threading import Thread
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -19,6 +21,8 @@ _POLL: Final = 0.3
 _GRACE: Final = 5.0
 """Seconds between SIGTERM and SIGKILL."""
 _SUFFIXES: Final = (".py", ".toml")
+_PARENT: Final = "_ORBIT_NET_RELOADER"
+"""The environment variable in which a child finds the reloader's process ID."""
 
 
 def run_reloading(command: Sequence[str], folder: str, files: Collection[str] = ()) -> int:
@@ -27,7 +31,8 @@ def run_reloading(command: Sequence[str], folder: str, files: Collection[str] = 
     A command that fails is restarted at the next change. Returns the exit status.
     """
     before = changes(folder, files)
-    process = subprocess.Popen(command)
+    environment = os.environ | {_PARENT: str(os.getpid())}
+    process = subprocess.Popen(command, env=environment)
     try:
         while True:
             time.sleep(_POLL)
@@ -39,11 +44,26 @@ def run_reloading(command: Sequence[str], folder: str, files: Collection[str] = 
                 _log.info("%s changed: restarting", changed[0].removeprefix(os.path.join(folder, "")))
                 before = now
                 _end(process)
-                process = subprocess.Popen(command)
+                process = subprocess.Popen(command, env=environment)
     except KeyboardInterrupt:  # the child has received SIGINT too
         return process.wait()
     finally:
         _end(process)
+
+
+def exit_with_reloader() -> None:
+    """Make a reloader's child exit with it on Windows, where a terminated process cannot end its children."""
+    if sys.platform == "win32" and (parent := os.environ.pop(_PARENT, None)):
+        import _winapi  # noqa: PLC0415 - only on Windows
+
+        def wait() -> None:
+            try:
+                handle = _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, int(parent))
+                _winapi.WaitForSingleObject(handle, _winapi.INFINITE)
+            finally:  # opening fails if it has gone already
+                os._exit(1)
+
+        Thread(target=wait, name="orbit-net reloader", daemon=True).start()
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:

@@ -143,6 +143,8 @@ def _make(path: Path, files: Files) -> None:
     except FileExistsError:
         return
     except FileNotFoundError:
+        if path.parent == path:  # a missing drive on Windows
+            raise
         _make(path.parent, files)
         files.make_directory(path)
     files.sync_directory(path.parent)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import io
+import os
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -24,6 +25,9 @@ _STAND_INS: Final = dict(zip("–µ·▼▲↓↑█▉▊▋▌▍▎▏", "-u|
 def tolerate_any_output() -> None:
     """Make standard output and standard error write a stand-in or an escape for what their encoding lacks."""
     codecs.register_error(_HANDLER, _replace)
+    for name in ("stdout", "stderr"):
+        if getattr(sys, name) is None:  # under pythonw; the output is dropped, as print() does
+            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - open until the process exits
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors=_HANDLER)

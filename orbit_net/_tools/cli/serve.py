@@ -1,8 +1,10 @@
 """``orbit-net serve``: run a cluster node, or a plain server for the services in a module."""
 
 import os
+import signal
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from enum import StrEnum
 from functools import partial
 from importlib.util import find_spec
@@ -16,7 +18,7 @@ from orbit_net._base.extras import install_command
 from orbit_net._cluster.node.application import call_factory, find_application, is_lifespan, new_node
 from orbit_net._cluster.node.keys import KEYS, REQUIRED
 from orbit_net._cluster.node.program import log_to_stderr, serve_lifespan, serve_module, serve_node
-from orbit_net._cluster.node.reloader import run_reloading
+from orbit_net._cluster.node.reloader import exit_with_reloader, run_reloading
 from orbit_net._cluster.node.sources import FILE_VARIABLE
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net.node import NodeConfig, OrbitNode
@@ -66,6 +68,7 @@ def run(
     """
     if find_spec(loop) is None:
         raise CommandError(f"trio is not installed: {install_command('trio')}", 2)
+    exit_with_reloader()
     if reload:
         return _reload(config)
     web_options: dict[str, Any] = {"cors_origins": cors_origin} if cors_origin else {}
@@ -122,4 +125,6 @@ def _reload(config: Path | None) -> int:
     log_to_stderr()
     arguments = [argument for argument in sys.argv[1:] if argument != "--reload"]
     files = () if config is None else (str(config),)
+    with suppress(ValueError):  # not in the main thread
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # the default action would leave the child running
     return run_reloading([sys.executable, "-m", "orbit_net.cli", *arguments], str(Path.cwd()), files)

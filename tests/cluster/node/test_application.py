@@ -111,6 +111,10 @@ def test_application_that_is_already_a_node_is_served_unchanged(config):
     [
         ("shop", "invalid application 'shop': expected MODULE:OBJECT"),
         (":x", "invalid application ':x'"),
+        *(
+            (place, f"invalid application {place!r}: expected a module")
+            for place in ("shop.py:x", "./shop.py:x", r".\shop.py:x", r"C:\app\shop.py:x")
+        ),
         ("shop:lost", "module shop has no attribute 'lost'"),
         ("shop:Shelf.lost", "module shop has no attribute 'Shelf.lost'"),
         ("shopp:x", "module 'shopp' was not found in "),
