@@ -135,9 +135,12 @@ class TaskOwner(Openable):
 
     def start_with_fallback(
         self, task: Callable[..., Coroutine[Any, Any, Any]], fallback: Callable[..., object], *args: Any
-    ) -> None:
-        """Do what :meth:`start_soon` does, but call ``fallback(*args)`` if asyncio cancels the task before it runs."""
-        self._start(task, args, fallback)
+    ) -> anyio.CancelScope:
+        """Do what :meth:`start_soon` does, but call ``fallback(*args)`` if asyncio cancels the task before it runs.
+
+        Return the task's outermost cancel scope.
+        """
+        return self._start(task, args, fallback)
 
     def _start(
         self,

@@ -8,7 +8,7 @@ import anyio.lowlevel
 import pytest
 
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._rpc.server.server import HandlerPool
+from orbit_net._rpc.server.handler_pool import HandlerPool
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import current_call
 from orbit_net.status import Status

@@ -1,0 +1,66 @@
+"""The tasks in which a server runs its handlers."""
+
+from __future__ import annotations
+
+import logging
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.user_errors import is_cancelled, reraise_fatal
+from orbit_net._rpc.deadline import in_steps
+
+if TYPE_CHECKING:
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._rpc.server.call import ServerStream
+
+_log: Final = logging.getLogger("orbit_net.server")
+
+
+class HandlerPool:
+    """Runs each call in a task of its own, in a copy of the context in which the server was opened.
+
+    A task is never reused: a program may keep ``current_task()``, cancel it later, or key state by it. ``busy`` counts
+    the calls that were submitted and have not been closed.
+    """
+
+    __slots__ = ("_context", "_new_scope", "_tasks", "busy")
+
+    def __init__(self, tasks: TaskOwner) -> None:
+        self._tasks = tasks
+        self._context = copy_context()
+        self._new_scope = current_backend().new_scope
+        self.busy = 0
+
+    def submit(self, call: ServerStream[Any, Any]) -> None:
+        """Run ``call`` soon. Does not block."""
+        self.busy += 1
+        self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
+
+    async def _run(self, call: ServerStream[Any, Any]) -> None:
+        try:
+            try:
+                # The client may have reset the call since it was submitted.
+                if not call.cancelled:
+                    with self._new_scope() as call.scope:
+                        # Cork the writer, so that headers, response and trailers go out in one write.
+                        await in_steps(call.run(), call.writer.cork, call.writer.uncork)
+            finally:
+                self._close(call)
+        except anyio.get_cancelled_exc_class():
+            if is_cancelled():
+                raise
+            # A native cancellation of this task ends this call, not the server.
+        except BaseException as error:  # noqa: BLE001 - a call handles errors of user code, so this is our bug
+            reraise_fatal(error)
+            _log.exception("internal error in a handler task")
+
+    def _close(self, call: ServerStream[Any, Any]) -> None:
+        call.scope = None
+        self.busy -= 1
+        call.close()
+
+    def __repr__(self) -> str:
+        return f"<HandlerPool {self.busy} busy>"
