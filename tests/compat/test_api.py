@@ -36,7 +36,8 @@ def write_lines(path, lines):
 
 
 def test_every_release_has_a_recorded_public_api_baseline():
-    assert {"api-18dab76.txt", "api-3c412de.txt", "api-0.2.0.txt"} <= {path.name for path in LISTS if read_lines(path)}
+    releases = {f"api-{release}.txt" for release in ("18dab76", "3c412de", "0.2.0", "0.3.0")}
+    assert releases <= {path.name for path in LISTS if read_lines(path)}
 
 
 @pytest.mark.parametrize("path", LISTS, ids=lambda path: path.stem)

@@ -1,4 +1,4 @@
-"""Three nodes of release 0.2.0 are replaced one by one with the current code, while durable actors are under load."""
+"""Three nodes of a release are replaced one by one with the current code, while durable actors are under load."""
 
 import shutil
 from collections import defaultdict
@@ -20,7 +20,8 @@ from support.upgrade_app import TEXT, ZONE, Account, Charge, Refund
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
-RELEASE, OLD, NEW = "491ac745", "0.2.0", orbit_net.__version__
+COMMITS = {"0.2.0": "491ac745", "0.3.0": "b30e306e"}
+NEW = orbit_net.__version__
 PAYERS = [f"payer é{number}" for number in range(8)]
 PAYEES = [f"payee 中{number}" for number in range(8)]
 CALLERS = 4
@@ -85,7 +86,7 @@ class Ledger:
             while not any([(earlier, later) in pairwise((await self.account(one).read()).versions) for one in names]):
                 await anyio.sleep(PAUSE)
 
-    async def verify(self):
+    async def verify(self, old):
         def comparable(entries):
             return [(entry, entry.at.utcoffset()) for entry in sorted(entries, key=lambda entry: entry.number)]
 
@@ -93,7 +94,7 @@ class Ledger:
         for name, book in books.items():
             assert comparable(book.entries) == comparable(self._entries[name])
             assert book.changed.isoformat() == "2026-07-01T12:00:00+02:00"
-            assert (book.versions[0], book.versions[-1]) == (OLD, NEW)
+            assert (book.versions[0], book.versions[-1]) == (old, NEW)
         for payer, position, number in self._results:
             assert books[payer].entries[position].number == number
         for payer, payee in zip(PAYERS, PAYEES, strict=True):
@@ -102,8 +103,9 @@ class Ledger:
 
 
 @pytest.mark.timeout(360)
-async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path):
-    release = check_out(RELEASE, tmp_path / RELEASE)
+@pytest.mark.parametrize("old", COMMITS)
+async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path, old):
+    release = check_out(COMMITS[old], tmp_path / old)
     shutil.copy(upgrade_app.__file__, tmp_path)
     with Cluster(tmp_path, application="upgrade_app:Account", lease=5) as cluster, anyio.fail_after(2 * HANG) as scope:
         cluster.configure("abc", "abc")
@@ -124,7 +126,7 @@ async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path):
                     tasks.start_soon(ledger.call_until_stopped, Random(seed))
                 await settle()
                 # The second restart of a hands its actors back to the old nodes.
-                for name, handover in zip("aabc", [(OLD, NEW), (NEW, OLD), None, None], strict=True):
+                for name, handover in zip("aabc", [(old, NEW), (NEW, old), None, None], strict=True):
                     await cluster.stop(name)
                     cluster.start(name)
                     await settle()
@@ -136,7 +138,7 @@ async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path):
 
             assert all([await ledger.account(payer).unsubscribe() for payer in PAYERS])
             await ledger.repeat_keyed_calls()
-            await ledger.verify()
+            await ledger.verify(old)
     assert len({recorded_identity(path.parent).id for path in tmp_path.rglob("store.json")}) == 1
     assert [cluster.log(name).count("has adopted the key space") for name in "abc"] == [1, 1, 1]
     assert [name for name in "abc" if "no node hosts" in cluster.log(name) or "Traceback" in cluster.log(name)] == []

@@ -1,6 +1,6 @@
-"""Durable actors that 491ac745 saved open whole, from each state store and from each store's backup.
+"""Durable actors that earlier releases saved open whole, from each state store and from each store's backup.
 
-For each store, the archive has the data folders of killed nodes and ``cluster.backup``; for PostgreSQL also
+For each store, each archive has the data folders of killed nodes and ``cluster.backup``; for PostgreSQL also
 ``dump.sql``. The application is :mod:`support.stored_actors`. These calls were made, with keys in brackets::
 
     Shelf/all       put(VALUE)
@@ -42,10 +42,10 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.fixture
-def data(tmp_path, monkeypatch):
-    """The data set, an hour after it was written: its idempotency keys are valid, and some reminders are overdue."""
-    folder = unpack("491ac745-actors", tmp_path) / "state"
+@pytest.fixture(params=["491ac745", "b30e306e"])
+def data(request, tmp_path, monkeypatch):
+    """A data set, an hour after it was written: its idempotency keys are valid, and some reminders are overdue."""
+    folder = unpack(f"{request.param}-actors", tmp_path) / "state"
     real = time.time
     shift = json.loads((folder / "manifest.json").read_text("utf-8"))["written"] + 3_600 - real()
     monkeypatch.setattr(time, "time", lambda: real() + shift)

@@ -1,4 +1,4 @@
-"""The application that wrote tests/compat/data/data-491ac745-actors.tar.gz. Its classes and values never change."""
+"""The application that wrote tests/compat/data/data-*-actors.tar.gz. Its classes and values never change."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone

@@ -1,4 +1,4 @@
-"""The application of the rolling upgrade under durable load. It also runs on release 0.2.0.
+"""The application of the rolling upgrade under durable load. It also runs on releases since 0.2.0.
 
 Calls go only from payers to payees, so they form no cycle.
 """
