@@ -20,7 +20,7 @@ from orbit_net._cluster.transactions.convert import TargetConverter, Transaction
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, TransactionVote, Vote
 from orbit_net._cluster.transactions.response import delivery_of
 from orbit_net._cluster.transactions.transaction_id import as_text
-from orbit_net._cluster.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery
+from orbit_net._cluster.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery, after_retries
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.deadline import detached
 from orbit_net.errors import ConnectionLost, DecodeError, NetworkError, OrbitError, RpcError
@@ -428,6 +428,8 @@ class PostedBroadcast:
         self.smooth = False
         if self._take is None:
             return
+        if error is not None:
+            error = after_retries(error)  # it is reported only if no retry follows
         if self._tasks.running:
             self._tasks.start_soon(self._fall_back, part, error)
         else:

@@ -20,16 +20,24 @@ from orbit_net._cluster.transactions.batch_client import ExchangePool
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
 from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
-from orbit_net._cluster.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery, for_each, retry_table
+from orbit_net._cluster.transactions.transport import (
+    MOST_TARGETS,
+    BroadcastResult,
+    Delivery,
+    after_retries,
+    for_each,
+    retry_table,
+)
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
-from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.errors import ConfigurationError, OrbitError, RpcError
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageRequest,
     TransactionMessageRequest,
 )
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.security import tls_of
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -160,7 +168,8 @@ class GrpcTransactionMessageSender(Openable):
             timeout: Limit over all attempts, in seconds or as a timedelta.
 
         Raises:
-            RpcError: The call failed despite retries; see its ``retryable``.
+            RpcError: The call failed. With a status that is retried, it is also a :class:`NetworkError` or an
+                :class:`OrbitTimeout`, unless the message is above this sender's ``max_message_size``.
             ConnectError: The node is unreachable.
             TransactionRefused: The actor rejected the message.
         """
@@ -180,7 +189,7 @@ class GrpcTransactionMessageSender(Openable):
         # A query coordinates nothing. If it counted, this node's coordinator would answer its own participants that a
         # transaction of format 1, which has no log ID, is still being prepared.
         manual = not message.transaction_id.log_id and not isinstance(message, QueryStatus)
-        response = await (self._by_hand(message.transaction_id, call) if manual else call)
+        response = await self._response(self._by_hand(message.transaction_id, call) if manual else call, request)
         delivery = delivery_of(response, target, message)
         if _log.isEnabledFor(logging.DEBUG):
             kind, took = type(message).__name__, delivery.processing_time * 1_000
@@ -299,6 +308,18 @@ class GrpcTransactionMessageSender(Openable):
         connection = await self.pool.get_connection(await self._lookup.resolve_node(node))
         return TransactionServiceStub(connection, retry=policy or False)
 
+    async def _response(
+        self, call: Awaitable[Response], request: TransactionMessageRequest | BroadcastMessageRequest
+    ) -> Response:
+        """Await a unary call with its retries, and raise its error as :func:`after_retries` returns it."""
+        try:
+            return await call
+        except RpcError as error:
+            # A request above our own limit is RESOURCE_EXHAUSTED too, but was never sent and never can be.
+            if error.status is not Status.RESOURCE_EXHAUSTED or len(bytes(request)) > self.pool.config.max_message_size:
+                raise
+            raise after_retries(error) from error.__cause__
+
     async def _by_hand(self, transaction_id: TransactionId, call: Awaitable[Response]) -> Response:
         """Await a call while its manually coordinated transaction is registered, so that it can be verified."""
         self.by_hand[transaction_id] = self.by_hand.get(transaction_id, 0) + 1
@@ -333,7 +354,8 @@ class GrpcTransactionMessageSender(Openable):
                 accepts_agreed=True,
             )
             call = stub.broadcast_transaction_message(request, timeout=_seconds(timeout))
-            response = await (call if message.transaction_id.log_id else self._by_hand(message.transaction_id, call))
+            identity = message.transaction_id
+            response = await self._response(call if identity.log_id else self._by_hand(identity, call), request)
             deliveries = deliveries_of(response, targets, message)
         except BaseException as raised:  # noqa: BLE001 - an interceptor may raise anything
             error = contained(raised, node, _log)

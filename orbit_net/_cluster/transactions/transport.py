@@ -19,7 +19,9 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionMessage,
     Vote,
 )
+from orbit_net.errors import CallReset, NetworkError, RpcError
 from orbit_net.model import AddressableReference, NodeId, StringKey
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -56,6 +58,36 @@ def retry_table(config: TransportConfig) -> Mapping[type[TransactionMessage], Re
     """
     [method] = config.service_config().methods
     return MappingProxyType({kind: method.retry if again else None for kind, again in _RETRIED.items()})
+
+
+class ResourceExhausted(RpcError, NetworkError):
+    """A transaction message failed with RESOURCE_EXHAUSTED, and no retry is left. Pickles refer to it by name."""
+
+
+class ResourceExhaustedReset(CallReset, ResourceExhausted):
+    """A :class:`ResourceExhausted` from a peer that reset the call with ENHANCE_YOUR_CALM."""
+
+
+_EXHAUSTED: Final[Mapping[type[OrbitError], type[RpcError]]] = {
+    RpcError: ResourceExhausted,
+    CallReset: ResourceExhaustedReset,
+}
+
+
+def after_retries(error: OrbitError) -> OrbitError:
+    """Return the error that a sender reports if ``error`` ends the last attempt to send a message.
+
+    In Orbit-RS every status that is retried ends as a network error or a timeout. UNAVAILABLE and DEADLINE_EXCEEDED
+    have such classes already. RESOURCE_EXHAUSTED gets a copy that is also a :class:`NetworkError`, unless an
+    interceptor raised a class of its own.
+    """
+    kind = _EXHAUSTED.get(type(error))
+    if kind is None or not isinstance(error, RpcError) or error.status is not Status.RESOURCE_EXHAUSTED:
+        return error
+    copy = kind(error.status, error.message, error.details)
+    vars(copy).update(vars(error))
+    copy.__cause__ = error.__cause__
+    return copy.with_traceback(error.__traceback__)
 
 
 def coordinator_of(node_id: NodeId) -> AddressableReference:

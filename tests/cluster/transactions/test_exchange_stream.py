@@ -9,7 +9,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net.client import ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import TransactionAborted, TransactionRefused
+from orbit_net.errors import NetworkError, TransactionAborted, TransactionRefused
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageResponse,
@@ -169,6 +169,7 @@ async def test_transient_stream_error_is_retried_by_unary_calls_within_the_retry
     async with sending(node, retry_attempts=0) as sender:
         result = await said(sender, PREPARE)
         assert {error.status for error in result.failed.values()} == {Status.RESOURCE_EXHAUSTED}
+        assert all(isinstance(error, NetworkError) for error in result.failed.values())
         assert node.calls == []
 
 

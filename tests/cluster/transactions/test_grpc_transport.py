@@ -1,16 +1,20 @@
 """GrpcTransactionMessageSender against scripted nodes: retries, timeouts and broadcasts."""
 
+import pickle
 from contextlib import asynccontextmanager
 
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
+from h2.errors import ErrorCodes
 
 import orbit_net._rpc.client.pool.connection_pool as pool_module
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
+from orbit_net.details import ErrorInfo
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import (
     AddressableNotFound,
+    CallReset,
     ConfigurationError,
     ConnectError,
     DecodeError,
@@ -169,6 +173,73 @@ async def test_sender_does_not_retry_permanent_status_codes(status):
         result = await sender.broadcast_message([actor("a")], Commit(ID))
         assert result.failed[actor("a")].status is status
         assert len(node.heard) == 2
+
+
+async def error_of(way, sender, message):
+    """Return the error of sending ``message`` to node a."""
+    with pytest.raises(RpcError) as raised:
+        if way == "send":
+            await sender.send_message(actor("a"), message)
+        else:
+            (await sender.broadcast_message([actor("a", 1), actor("a", 2)], message)).raise_for_failures()
+    return raised.value
+
+
+@pytest.mark.parametrize("way", ["send", "broadcast"])
+@pytest.mark.parametrize("status", [status for status in Status if status is not Status.OK])
+async def test_exactly_the_retried_statuses_end_as_network_errors_or_timeouts(status, way):
+    node = Scripted(*[status] * 9)
+    async with sending(a=node) as (sender, _):
+        error = await error_of(way, sender, Commit(ID))
+    assert error.status is status
+    assert isinstance(error, (NetworkError, OrbitTimeout)) == error.retryable == (len(node.heard) == 4)
+
+
+async def test_resource_exhausted_is_a_network_error_when_a_broadcast_is_resent_to_each_target():
+    node = Scripted(BroadcastMessageResponse(failed_sends=1), *[Status.RESOURCE_EXHAUSTED] * 8)
+    async with sending(a=node) as (sender, _):
+        assert isinstance(await error_of("broadcast", sender, Commit(ID)), NetworkError)
+    assert len(node.heard) == 9
+
+
+@pytest.mark.parametrize("way", ["send", "broadcast"])
+async def test_resource_exhausted_keeps_its_attributes_as_a_network_error_and_in_a_pickle(way):
+    class Full(Scripted):
+        def _next(self, request):
+            current_call().trailing_metadata = {"queue": "7"}
+            current_call().abort(Status.RESOURCE_EXHAUSTED, "full", details=[ErrorInfo(reason="QUEUE")])
+
+    async with sending(a=Full()) as (sender, _):
+        raised = await error_of(way, sender, Commit(ID))
+    for error in (raised, pickle.loads(pickle.dumps(raised))):
+        assert isinstance(error, NetworkError)
+        assert error.args == (Status.RESOURCE_EXHAUSTED, "full", raised.details)
+        assert (error.status, error.message, error.retryable) == (Status.RESOURCE_EXHAUSTED, "full", True)
+        assert str(error) == "RESOURCE_EXHAUSTED: full"
+        assert error.trailing_metadata["queue"] == "7"
+        assert error.detail(ErrorInfo).reason == "QUEUE"
+
+
+async def test_reset_with_enhance_your_calm_is_a_network_error_and_still_a_call_reset():
+    class Resetting(Scripted):
+        async def send_transaction_message(self, request):
+            current_call()._stream.reset(ErrorCodes.ENHANCE_YOUR_CALM)
+            await anyio.sleep_forever()
+
+    async with sending(a=Resetting()) as (sender, _):
+        raised = await error_of("send", sender, Commit(ID))
+    for error in (raised, pickle.loads(pickle.dumps(raised))):
+        assert isinstance(error, CallReset)
+        assert isinstance(error, NetworkError)
+        assert error.status is Status.RESOURCE_EXHAUSTED
+
+
+@pytest.mark.parametrize("way", ["send", "broadcast"])
+async def test_message_above_the_senders_own_limit_is_not_a_network_error(way):
+    node = Scripted()
+    async with sending(TransportConfig(max_message_size=2_000), a=node) as (sender, _):
+        error = await error_of(way, sender, Abort(ID, "x" * 2_000))
+    assert (type(error), error.status, node.heard) == (RpcError, Status.RESOURCE_EXHAUSTED, [])
 
 
 async def test_sender_repeats_the_same_request_after_a_transient_failure():
