@@ -17,6 +17,7 @@ from urllib.parse import quote
 import anyio
 
 from orbit_net._base.validation import invalid_argument
+from orbit_net._rpc.client.balancer.plan import CONNECTION_CAP
 from orbit_net._rpc.client.config.method_table import USER_AGENT
 from orbit_net._rpc.transport.address import TcpAddress, parse_target
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
@@ -246,6 +247,12 @@ def channel_factory(
         config = None if json is None else _service_config(json)
     except ConfigurationError as error:
         return partial(_failing_channel, Status.INVALID_ARGUMENT, error)
+    if config is not None and (requested := config.max_connections_per_subchannel) is not None:
+        # The option only caps what the service config requests (gRFC A105).
+        cap = given.number("grpc.max_connections_per_subchannel_cap")
+        limit = min(requested, CONNECTION_CAP if cap is None else max(cap, 1))
+        settings = replace(settings, max_connections_per_subchannel=limit)
+        config = replace(config, max_connections_per_subchannel=limit)
     local = security.local is not None
     if security.local is not None:
         settings = replace(settings, authenticate=partial(_require_local, security.local))

@@ -35,7 +35,7 @@ from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from orbit_net._base.observe.topics import CallAudience
     from orbit_net._rpc.client.call_context import CallContext
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.response import Outcome
     from orbit_net._rpc.client.retry.budget import HedgingStats
     from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
-    from orbit_net._rpc.client.transport import StreamSource
+    from orbit_net._rpc.client.transport import PoolTransport, StreamSource
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.timers import Timer
@@ -99,8 +99,9 @@ class Call:
     recorder: CallRecorder | None = None
     tried: Sequence[ClientConnection] = ()
     """Connections of concurrent attempts: always empty, since retries do not overlap."""
-    picked_context: Callable[[], CallContext] | None = None
-    """For a pooled call: returns the context of the channel that its watcher picked. It has the same timers."""
+    pooled: PoolTransport | None = None
+    """For a pooled call, which always has a watcher: replaces the channel's transport when the call starts."""
+    _stream_shortage: str | None = None  # why the previous attempt timed out without a stream
     _cause: BaseException | None = None
     _retry_state: RetryState | None = None
     _attempt_timeout: AttemptTimeout | None = None
@@ -135,18 +136,18 @@ class Call:
         self._watcher = watcher
         if attempt_timeout is not None:
             self._attempt_timeout = AttemptTimeout(attempt_timeout, context.timers, self.attempt_expired)
-        self._bind(context, hedged=hedged)
-
-    def _bind(self, context: CallContext, *, hedged: bool) -> None:
-        """Use the transport and the retry budget of a channel. Only valid before the first attempt."""
         self._retries = retries = context.retries
         self.replay = ReplayBuffer(retries.budget)
         self._source: StreamSource[Any] = context.transport
         if hedged:
-            from orbit_net._rpc.client.retry.hedging import HedgedCall  # noqa: PLC0415 - few methods are hedged
+            self._hedge()
 
-            self._source = source = HedgedCall(context.transport, self._timers, retries, self._method)
-            self.hedging = source.stats
+    def _hedge(self) -> None:
+        """Put the hedged attempts between the call and its transport. Only valid before the first attempt."""
+        from orbit_net._rpc.client.retry.hedging import HedgedCall  # noqa: PLC0415 - few methods are hedged
+
+        self._source = source = HedgedCall(self._source, self._timers, self._retries, self._method)
+        self.hedging = source.stats
 
     @property
     def ended(self) -> bool:
@@ -200,11 +201,8 @@ class Call:
         if self.deadline is not None and self.deadline <= self._timers.now():
             self._watcher = None  # expired before it was sent: do not count it against the endpoint
             raise self.error(self.deadline_exceeded())
-        if self._watcher is not None and (rejection := self._watcher.begun()) is not None:
-            self._watcher = None
-            raise self.error(rejection)
-        if self.picked_context is not None and (context := self.picked_context()).retries is not self._retries:
-            self._bind(context, hedged=self.hedging is not None)
+        if self._watcher is not None:
+            self._admit(self._watcher)
         if self.deadline is not None:
             self._timer = self._timers.add(self.deadline, self)
         self._more = more
@@ -214,6 +212,18 @@ class Call:
             self._more = False
         if self.stream is None and self.recorder is not None:
             self.recorder.emit_delay()
+
+    def _admit(self, watcher: Watcher) -> None:
+        """Report the start to ``watcher``, and raise if it rejects the call. Switch a pooled call to its pool."""
+        if (rejection := watcher.begun()) is not None:
+            self._watcher = None
+            raise self.error(rejection)
+        if (pooled := self.pooled) is not None:
+            self._source = pooled
+            if (retries := pooled.retries) is not self._retries:
+                self._retries, self.replay = retries, ReplayBuffer(retries.budget)
+            if self.hedging is not None:
+                self._hedge()
 
     async def connected(self) -> AttemptStream:
         """Wait for a stream, starting an attempt if none is in progress. Several tasks may wait.
@@ -320,6 +330,7 @@ class Call:
     def refuse(self, error: OrbitError) -> None:
         """Handle an attempt that got no connection: back off if the policy allows a retry, else fail."""
         self._stop_picking()
+        self._stream_shortage = None
         failure = refusal_of(error)
         if not self._back_off(failure.status, None):
             self.finish(failure, error)
@@ -350,10 +361,14 @@ class Call:
             stream.fail(failure)
 
     def deadline_exceeded(self, message: str = DEADLINE_MESSAGE) -> Failure:
-        """Return a DEADLINE_EXCEEDED failure, with the last connection error if the call has no stream."""
-        error = self._source.last_error if self.stream is None else None
-        if error is not None:
-            message = f"{message}; there was no connection: {error}"
+        """Return a DEADLINE_EXCEEDED failure. If the call has no stream, the message gives the reason."""
+        if self.stream is None:
+            if self.state is not _BACKOFF:
+                self._stream_shortage = self._source.report_timeout(self)
+            if self._stream_shortage is not None:
+                message = f"{message}; {self._stream_shortage}"
+            elif (error := self._source.last_error) is not None:
+                message = f"{message}; there was no connection: {error}"
         return Failure(Status.DEADLINE_EXCEEDED, message, urgent=True)
 
     @property
@@ -400,6 +415,7 @@ class Call:
             transparent = False
         if status is Status.OK or not (transparent or self._back_off(status, pushback)):
             return False
+        self._stream_shortage = None
         stream.release()
         self.detach()
         return True
@@ -481,6 +497,8 @@ class Call:
             watcher, self._watcher = self._watcher, None
             if self.recorder is not None:
                 self.recorder.add_bytes(getattr(watcher, "meter", None))
+            if self.pooled is not None:
+                self.pooled.check_response(stream)  # the application may never have read it
             watcher.ended(final_status(stream, self.failure, self._attempt_deadline))
         delivered = self.state >= DELIVERED
         if not (delivered and stream is not None and stream.ended and not stream.inbox):

@@ -81,6 +81,8 @@ class ChannelSettings:
         authenticate: Called with each new connection before calls use it, within ``connect_timeout``. An exception
             closes the connection.
         max_header_list: Size limit of response headers, and of trailers, including the status message and details.
+        max_connections_per_subchannel: Connections to one address. Another is opened only while calls wait because the
+            server's limit on concurrent streams is reached on all others (gRFC A105).
     """
 
     max_receive_message: int = 4_194_304
@@ -99,11 +101,13 @@ class ChannelSettings:
     adaptive_window: bool = False
     authenticate: Callable[[Connection], Awaitable[None]] | None = field(default=None, repr=False)
     max_header_list: int = 16_384
+    max_connections_per_subchannel: int = 1
 
     def __post_init__(self) -> None:
         settle(self, "connect_timeout")
         settle(self, "idle_timeout", optional=True, endless=True)
         whole("ChannelSettings.max_send_message", self.max_send_message, 0, optional=True)
+        wholes(self, "max_connections_per_subchannel")
         for name in ("authority", "user_agent"):
             value = getattr(self, name)
             if value is not None and not (isinstance(value, str) and value and value.isascii() and value.isprintable()):

@@ -1,4 +1,4 @@
-"""The subchannel: a lazily opened connection to one endpoint, with backoff and a FIFO queue of calls.
+"""The subchannel: lazily opened connections to one endpoint, with backoff and a FIFO queue of calls.
 
 ::
 
@@ -7,6 +7,10 @@
 
 After GOAWAY a new connection may open immediately, while the old one finishes its calls. Several addresses are raced
 (:mod:`orbit_net._rpc.client.dialer`).
+
+While calls are queued in READY, further connections to the same address are opened one at a time, up to a limit (gRFC
+A105). Their failures do not change the state. A call takes the oldest connection with a free stream, so the idle
+timeout closes the others when the load falls.
 """
 
 from __future__ import annotations
@@ -24,6 +28,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.dialer import ClosedBeforeUse, Dialer
+from orbit_net._rpc.client.stream_shortage import StreamShortage, is_http1_pool
 from orbit_net._rpc.http2 import Counters
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 
@@ -49,7 +54,7 @@ Such a server started draining while the connection was in its backlog; its succ
 @set_module("orbit_net.client")
 @renamed_keywords(ways="routes")
 class Subchannel:
-    """At most one usable connection to an endpoint, and the calls that wait for a stream on it.
+    """The connections to an endpoint, by default only one, and the calls that wait for a stream on them.
 
     Args:
         connector: Opens the byte stream, unless ``routes`` is given.
@@ -58,12 +63,15 @@ class Subchannel:
         random: Random number generator for backoff jitter.
         routes: Returns the addresses to race. Called for each connection attempt.
         attempt_delay: Seconds between the starts of raced attempts.
-        observer: Called with the subchannel after each state change. Must not block.
+        observer: Called with the subchannel after each state change, and in READY when one of several connections
+            stops being usable while it has open streams. Must not block.
+        connections: The limit on usable connections.
 
     Attributes:
         last_error: Why the last connection attempt failed; None after a success.
         counters: Traffic totals of the connections that have ended; None before the first.
         rested: Whether the last connection was closed by the idle timeout.
+        on_change: Called after a state change and whenever a stream may have become free, before the queue is served.
     """
 
     __slots__ = (
@@ -75,18 +83,25 @@ class Subchannel:
         "_current",
         "_dialer",
         "_ended",
+        "_extra",
         "_failures",
+        "_max_connections",
         "_name",
         "_queue",
         "_random",
+        "_route_connector",
+        "_scaling",
+        "_scaling_error",
         "_scope",
         "_settings",
+        "_shortage",
         "_slower",
         "_state",
         "_tasks",
         "counters",
         "last_error",
         "observers",
+        "on_change",
         "rested",
         "route",
         "routes",
@@ -109,7 +124,9 @@ class Subchannel:
         routes: Callable[[], Awaitable[Sequence[Route]]] | None = None,
         attempt_delay: float = 0.25,
         observer: Callable[[Subchannel], None] | None = None,
+        connections: int = 1,
     ) -> None:
+        self.on_change: Callable[[], None] | None = None
         self.observers: tuple[Callable[[Subchannel], None], ...] = () if observer is None else (observer,)
         self.counters: Counters | None = None
         self.last_error: OrbitError | None = None
@@ -130,6 +147,12 @@ class Subchannel:
         self._backoff: anyio.CancelScope | None = None
         self._backoff_earliest = 0.0
         self._current: ClientConnection | None = None
+        self._extra: tuple[ClientConnection, ...] = ()  # usable, and younger than the current one
+        self._max_connections = connections
+        self._route_connector = connector
+        self._scaling: anyio.CancelScope | None = None
+        self._scaling_error: OrbitError | None = None
+        self._shortage: StreamShortage | None = None
         self._connections: dict[ClientConnection, None] = {}
         self._ended = Signal()
         self._queue: OrderedDict[PendingCall, None] = OrderedDict()
@@ -156,8 +179,23 @@ class Subchannel:
                 from orbit_net._rpc.client.state_stats import emit_state  # noqa: PLC0415 - lazy import
 
                 emit_state(self.name, self.route, before, state)
-            for observer in self.observers:
-                observer(self)
+            self._notify()
+
+    def _notify(self) -> None:
+        for observer in self.observers:
+            observer(self)
+        if self.on_change is not None:
+            self.on_change()
+
+    @property
+    def max_connections(self) -> int:
+        """The limit on usable connections. Lowering it closes none."""
+        return self._max_connections
+
+    @max_connections.setter
+    def max_connections(self, limit: int) -> None:
+        self._max_connections = limit
+        self._scale()
 
     @property
     def connections(self) -> tuple[ClientConnection, ...]:
@@ -165,18 +203,27 @@ class Subchannel:
         return tuple(self._connections)
 
     @property
+    def usable_connections(self) -> tuple[ClientConnection, ...]:
+        """The connections that take new calls, oldest first."""
+        return () if self._current is None else (self._current, *self._extra)
+
+    @property
     def capacity(self) -> int | None:
-        """The server's limit on concurrent streams; None without a connection."""
+        """The server's limit on concurrent streams, summed over the usable connections; None without one."""
+        if self._extra:
+            return sum(connection.capacity for connection in self.usable_connections)
         return None if self._current is None else self._current.capacity
 
     @property
     def connection(self) -> ClientConnection | None:
-        """The connection for new calls, if there is one."""
+        """The oldest connection for new calls, if there is one."""
         return self._current
 
     @property
     def active(self) -> int:
-        """The number of calls that are open on the current connection or queued."""
+        """The number of calls that are open on a usable connection or queued."""
+        if self._extra:
+            return len(self._queue) + sum(connection.open_streams for connection in self.usable_connections)
         return len(self._queue) + (0 if self._current is None else self._current.open_streams)
 
     @property
@@ -231,16 +278,43 @@ class Subchannel:
             self._queue[call] = None
             if self.state is Connectivity.IDLE:
                 self._connect()
+            else:
+                self._serve_queue()
+
+    def offer(self, call: PendingCall) -> bool:
+        """Start ``call`` if a stream is free and no call is queued. Return whether it was started."""
+        connection = self.free_connection()
+        if connection is not None:
+            call.begin(connection)
+        return connection is not None
+
+    def free_connection(self) -> ClientConnection | None:
+        """Return the connection on which a new call can start now, if there is one."""
+        return None if self._queue else self._oldest_free()
+
+    def _oldest_free(self) -> ClientConnection | None:
+        current = self._current
+        if current is None or current.can_open:
+            return current
+        return next((connection for connection in self._extra if connection.can_open), None)
 
     def withdraw(self, call: PendingCall) -> None:
         """Remove ``call`` from the queue of calls that wait for an HTTP/2 stream, if it is there."""
         self._queue.pop(call, None)
 
+    def report_timeout(self, call: PendingCall) -> str | None:
+        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+        if self._current is None or call not in self._queue:
+            return None
+        if self._shortage is None:
+            self._shortage = StreamShortage(self._name, "ChannelSettings.max_connections_per_subchannel")
+        return self._shortage.report(self.usable_connections, self._max_connections, self._scaling_error)
+
     def _serve_queue(self) -> None:
-        current = self._current
-        while self._queue and current is not None and current.can_open:
+        while self._queue and (connection := self._oldest_free()) is not None:
             call, _ = self._queue.popitem(last=False)
-            call.begin(current)
+            call.begin(connection)
+        self._scale()
 
     def _refuse_queued(self, error: OrbitError, *, everyone: bool = False) -> None:
         for call in [call for call in self._queue if everyone or not call.wait_for_ready]:
@@ -330,6 +404,7 @@ class Subchannel:
                 assert self._connector is not None
                 routes = [("", self._connector)]
             self.route, connection = await self._dialer.dial(routes, self._slower, self._tasks, self._run)
+            self._route_connector = dict(routes)[self.route]
         except NetworkError as error:
             return error
         except TimeoutError:
@@ -369,20 +444,101 @@ class Subchannel:
             self._slower *= 2
 
     def _on_change(self) -> None:
-        """Handle a change of the current connection: a free stream, GOAWAY or loss."""
+        """Handle a change of the current connection: a free stream, a new limit, GOAWAY or loss."""
         current = self._current
         if current is not None and not current.usable:
-            # The old connection drains in its own task. Reconnect only if calls are queued.
-            self._slow_keepalive(current)
-            self._current = None
-            if self.state is Connectivity.READY:
-                # Neither an error nor GOAWAY: our idle timeout closed it.
-                self.rested = current.error is None and not current.going_away
-                self.state = Connectivity.IDLE
-                if self._queue:
-                    self.connect()
-        elif self._queue:
+            self._drop_unusable()
+            return
+        if self.on_change is not None:
+            self.on_change()
+        if self._queue:
             self._serve_queue()
+
+    def _on_extra_change(self) -> None:
+        if all(connection.usable for connection in self._extra):
+            self._on_change()
+        else:
+            self._drop_unusable()
+
+    def _drop_unusable(self) -> None:
+        """Stop using the connections that were lost or are draining. Those drain in their own tasks."""
+        before = self.usable_connections
+        dropped = [connection for connection in before if not connection.usable]
+        for connection in dropped:
+            self._slow_keepalive(connection)
+        if kept := [connection for connection in before if connection.usable]:
+            self._current, self._extra = kept[0], tuple(kept[1:])
+            self._current.on_change = self._on_change
+            if any(connection.open_streams for connection in dropped):
+                self._notify()  # health checks and load reports must move to a usable connection
+            self._serve_queue()
+            return
+        self._forget_connections()
+        if self.state is Connectivity.READY:
+            # Neither an error nor GOAWAY: our idle timeout closed it.
+            self.rested = all(connection.error is None and not connection.going_away for connection in dropped)
+            self._go_idle()
+
+    def _forget_connections(self) -> None:
+        """Use none of the present connections for new calls, and stop opening further ones."""
+        if self._current is not None:
+            self._failures = 0  # failures of extra connections do not delay the reconnect
+        self._current, self._extra, self._scaling_error = None, (), None
+        if self._scaling is not None:
+            self._scaling.cancel()
+            self._scaling = None
+
+    def _go_idle(self) -> None:
+        self.state = Connectivity.IDLE
+        if self._queue:
+            self.connect()
+
+    # --- connection scaling (gRFC A105) ----------------------------------------------------------
+
+    @property
+    def _needs_connection(self) -> bool:
+        current = self._current
+        if current is None or not self._queue or 1 + len(self._extra) >= self._max_connections:
+            return False
+        return not is_http1_pool(current)
+
+    def _scale(self) -> None:
+        """Start opening further connections if calls are queued, the limit allows it, and no attempt is pending."""
+        if self._scaling is None and self._needs_connection:
+            assert self._tasks is not None
+            self._scaling = anyio.CancelScope()
+            self._tasks.start_soon(self._open_extra, self._scaling)
+
+    async def _open_extra(self, scope: anyio.CancelScope) -> None:
+        assert self._tasks is not None
+        with scope:
+            while self._scaling is scope and self._needs_connection:
+                assert self._route_connector is not None
+                started, routes = anyio.current_time(), [(self.route or "", self._route_connector)]
+                try:
+                    _, connection = await self._dialer.dial(routes, self._slower, self._tasks, self._run)
+                except NetworkError as error:
+                    if self._scaling is scope:
+                        await self._back_off_extra(started, error)
+                    continue
+                if self._scaling is not scope:  # the cancellation came too late for the dial
+                    connection.close("the connection attempt was abandoned")
+                    return
+                connection.on_change = self._on_extra_change
+                self._extra += (connection,)
+                self._failures, self._scaling_error = 0, None
+                self._on_extra_change()
+        if self._scaling is scope:
+            self._scaling = None
+
+    async def _back_off_extra(self, started: float, error: OrbitError) -> None:
+        self._failures += 1
+        self._scaling_error = error
+        delay = self._settings.backoff.delay(self._failures, self._random)
+        self._dialer.note_failure(error, delay)
+        await anyio.sleep_until(started + delay)
+
+    # --- closing ---------------------------------------------------------------------------------
 
     def close(self) -> None:
         """Fail queued and open calls and send GOAWAY. Does not wait for the connections to end."""
@@ -398,20 +554,19 @@ class Subchannel:
 
     def _stop(self) -> None:
         self.state = Connectivity.SHUTDOWN
-        self._current = None
+        self._forget_connections()
         self._refuse_queued(NetworkError("the channel is closed"), everyone=True)
         if self._scope is not None:
             self._scope.cancel()
 
     def leave(self) -> None:
-        """Drain the current connection. Further calls use a new one."""
-        current, self._current = self._current, None
-        if current is not None:
-            self._retire(current)
-            if self.state is Connectivity.READY:
-                self.state = Connectivity.IDLE
-                if self._queue:
-                    self.connect()
+        """Drain the usable connections. Further calls use a new one."""
+        connections = self.usable_connections
+        self._forget_connections()
+        for connection in connections:
+            self._retire(connection)
+        if connections and self.state is Connectivity.READY:
+            self._go_idle()
 
     def _retire(self, connection: ClientConnection) -> None:
         def close_when_idle() -> None:

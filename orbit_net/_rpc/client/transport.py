@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from orbit_net._rpc.client.stream import ClientConnection, TransportStream
+    from orbit_net._rpc.client.retry.budget import ChannelRetries
+    from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net.errors import OrbitError
 
@@ -30,6 +31,10 @@ class PendingCall(Protocol):
     @property
     def hash_key(self) -> bytes | None:
         """The key for ring hash balancing."""
+
+    @property
+    def stream(self) -> AttemptStream | None:
+        """The stream, once the call has one."""
 
     @property
     def tried(self) -> Sequence[ClientConnection]:
@@ -58,9 +63,23 @@ class StreamSource(Protocol[Pending]):
     def withdraw(self, call: Pending) -> None:
         """Remove ``call`` from the queue, if it is there."""
 
+    def report_timeout(self, call: Pending) -> str | None:
+        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+
 
 ClientTransport = StreamSource[PendingCall]
 """A subchannel, or a balancer over several."""
+
+
+class PoolTransport(StreamSource[PendingCall], Protocol):
+    """The transport of one pooled call, which may run it on any connection of its endpoint."""
+
+    @property
+    def retries(self) -> ChannelRetries:
+        """The retry state of the channel on which the call was counted when it started."""
+
+    def check_response(self, stream: AttemptStream | None) -> None:
+        """Report a success to the circuit breaker if the server has responded on ``stream``. Idempotent."""
 
 
 class _NoSource:
@@ -71,7 +90,7 @@ class _NoSource:
     def submit(self, call: Any) -> None:
         """Do nothing."""
 
-    withdraw = submit
+    withdraw = report_timeout = submit
 
 
 NO_SOURCE: Final[StreamSource[Any]] = _NoSource()

@@ -185,7 +185,8 @@ async def test_deadline_removes_a_call_queued_for_a_free_stream():
             await first.send_message(b"x")
             with pytest.raises(RpcError) as raised:
                 await stub.unary(b"x", timeout=SOON)
-            assert is_late(raised)
+            assert raised.value.status is Status.DEADLINE_EXCEEDED
+            assert raised.value.message.startswith("Deadline exceeded; the call was waiting for a free stream")
             assert not channel.subchannel.waiting
         await assert_no_leaks(server, channel)
 

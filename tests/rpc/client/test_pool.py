@@ -598,13 +598,13 @@ def test_balancing_option_is_rejected_if_invalid_or_given_beside_a_pool():
 
 
 def one(active, capacity=2, created=0.0, last_used=0.0):
-    return Mock(active=active, capacity=lambda: capacity, created=created, tally=CallTally(last_used))
+    return Mock(active=active, pins=0, capacity=lambda: capacity, created=created, tally=CallTally(last_used))
 
 
 def endpoint_of(connections, now, limit=3):
     config = TransportConfig(max_connections_per_endpoint=limit)
     endpoint = Endpoint("a:1", SimpleNamespace(clock=lambda: now, breaker=None, config=config))
-    endpoint.members, endpoint._open = list(connections), lambda: "new"
+    endpoint.members, endpoint.open = list(connections), lambda: "new"
     return endpoint
 
 

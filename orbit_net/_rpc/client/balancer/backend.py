@@ -343,6 +343,11 @@ class Backends:
             backend.metrics = metrics
             backend.record = None if outliers is None else outliers.records[backend]
 
+    def set_max_connections(self, limit: int) -> None:
+        """Limit the connections of each backend."""
+        for backend in self:
+            self._pool._set_max_connections(backend.key, backend.on_connection, limit)  # noqa: SLF001 - not public
+
     def sweep(self, now: float) -> None:
         """Run one outlier detection interval: eject and uneject backends (gRFC A50)."""
         outliers = self._outliers

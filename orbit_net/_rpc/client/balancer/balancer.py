@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.resolver.resolution import Resolution, ResolvedEndpoint, Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.settings import ChannelSettings
-    from orbit_net._rpc.client.stream import ClientConnection, TransportStream
+    from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
     from orbit_net._rpc.client.subchannel import Subchannel
     from orbit_net._rpc.client.transport import ClientTransport, PendingCall
     from orbit_net._rpc.http2.header_block import Field
@@ -147,6 +147,11 @@ class QueuedCall:
         self._queues = queues
 
     @property
+    def stream(self) -> AttemptStream | None:
+        """The stream of the call."""
+        return self.call.stream
+
+    @property
     def tried(self) -> Sequence[ClientConnection]:
         """The connections that the call should avoid."""
         return self.call.tried
@@ -216,6 +221,11 @@ class StreamQueues:
         if queued is not None:
             queued.backend.subchannel.withdraw(queued)
 
+    def report_timeout(self, call: PendingCall) -> str | None:
+        """Report the timeout of a call to the subchannel in whose queue it waits, if there is one."""
+        queued = self._by_call.get(call)
+        return None if queued is None else queued.backend.subchannel.report_timeout(queued)
+
     def recall(self, backend: Backend) -> list[PendingCall]:
         """Remove this balancer's calls from a backend's queue, and return them in order."""
         by_call = self._by_call
@@ -230,7 +240,7 @@ def _pick_untried(call: PendingCall, backend: Backend, picker: Picker[Backend]) 
     """Try to pick a backend that no other attempt of the call uses. Fall back to the last pick."""
     for _ in range(_HEDGE_PICKS):
         # Pick again instead of scanning the backends, so that weights apply to hedges too.
-        if backend.subchannel.connection not in call.tried:
+        if not any(connection in call.tried for connection in backend.subchannel.usable_connections):
             break
         backend = picker.pick(call) or backend
     return backend
@@ -248,7 +258,7 @@ class Balancer:
     Resolution starts with the first call or :meth:`connect`; ``error`` holds its last failure. ``plan`` applies until
     the first result. ``configure`` then receives each result's service config, or None, and returns the new plan.
     ``context_for`` returns the context for internal calls on a subchannel. ``observer`` is called after each change of
-    ``state`` and must not block.
+    ``state`` and must not block. ``on_change`` is as for a subchannel, and must be set before the first resolution.
     """
 
     def __init__(
@@ -268,6 +278,7 @@ class Balancer:
     ) -> None:
         self.state = Connectivity.IDLE
         self.error: OrbitError | None = None
+        self.on_change: Callable[[], None] | None = None
         self.plan = plan
         self.policy: Policy[Backend] = policy_for(plan.balancing, random)
         self._target = target
@@ -343,6 +354,11 @@ class Balancer:
         for call in waiting:
             call.refuse(NetworkError("the channel is closed"))
         self._observer(self)
+        self._notify()
+
+    def _notify(self) -> None:
+        if self.on_change is not None:
+            self.on_change()
 
     async def wait_idle(self) -> None:
         """Wait until the balancer's unshared connections have ended."""
@@ -380,6 +396,29 @@ class Balancer:
         if call.tried and not self.policy.lazy:
             backend = _pick_untried(call, backend, self)
         self._stream_queues.hand(call, backend)
+
+    def offer(self, call: PendingCall) -> bool:
+        """Start ``call`` if a stream is free for it. Return whether it was started.
+
+        If the picked backend is full, another is used, unless the call's key determines the backend.
+        """
+        if self._idle:
+            self._connect_idle()
+        backend = self.pick(call)
+        if backend is None:
+            return False
+        if call.tried and not self.policy.lazy:
+            backend = _pick_untried(call, backend, self)
+        if backend.subchannel.free_connection() is None:
+            if self.policy.lazy:
+                backend.subchannel.connect()
+                return False
+            free = [other for other in self.backends.ready if other.subchannel.free_connection() is not None]
+            if not free:
+                return False
+            backend = min(free, key=lambda other: other.active)
+        self._stream_queues.hand(call, backend)
+        return True
 
     def pick(self, call: PickInfo) -> Backend | None:
         """Return the backend for a call, or None when it has to wait."""
@@ -429,6 +468,10 @@ class Balancer:
         self._pick_queue.withdraw(call)
         self._stream_queues.withdraw(call)
 
+    def report_timeout(self, call: PendingCall) -> str | None:
+        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+        return self._stream_queues.report_timeout(call)
+
     def _refusal(self) -> OrbitError | None:
         """Return the error for calls that are not wait-for-ready; None while they may wait."""
         return self.last_error if self._failed or not len(self.backends) else None
@@ -467,6 +510,7 @@ class Balancer:
             self.backends.changed(backend, before)
             self._stale = True
             self._update_state()
+            self._notify()
             # CONNECTING makes nothing new pickable.
             if len(self._pick_queue) and backend.state is not Connectivity.CONNECTING:
                 self._pick_queue.serve(each=self.policy.lazy)
@@ -518,7 +562,8 @@ class Balancer:
         dropped: list[Backend] = []
         if plan != self.plan:
             dropped = self.backends.renew(())
-            self.plan, self.policy = plan, policy_for(plan.balancing, self._random)
+            self.policy = policy_for(plan.balancing, self._random)
+        self.plan = plan
         self.error = None if resolution.endpoints else ConnectError(f"{self._target} has no address")
         self._update_backends(resolution.endpoints, dropped)
         if self.error is not None:
@@ -533,6 +578,7 @@ class Balancer:
         else:
             dropped += backends.renew(endpoints)
         backends.configure(self.plan.weighted, self._detection)
+        backends.set_max_connections(self.plan.max_connections)
         self._alarm.nudge()
         policy.update_backends(list(backends))
         self._picker, self._stale = None, True
@@ -542,6 +588,8 @@ class Balancer:
         for backend in dropped:
             self._release(backend)
         for backend in backends:
+            if self.on_change is not None:
+                backend.subchannel.on_change = self.on_change
             if backend.state is Connectivity.IDLE and backend.subchannel.state is Connectivity.READY:
                 # Already connected by another channel or the previous policy, so no state change will start the health
                 # check.
@@ -552,6 +600,7 @@ class Balancer:
         self._update_state()
         for call in calls:
             self.submit(call)
+        self._notify()
         self._pick_queue.serve(each=self.policy.lazy)
 
     @property

@@ -59,12 +59,19 @@ class ServerWatch:
         self._random = random
 
     def begin(self, backend: Backend, service: str | None, tasks: Tasks) -> None:
-        """Start a newly connected backend's health check for ``service`` and its load stream, where enabled."""
-        if backend.reported is not None:
-            backend.reported.restart()
+        """Start a connected backend's health check for ``service`` and its load stream, where enabled.
+
+        Streams that are already running are restarted, because their connection may be draining. The backend then keeps
+        its health status until the next response.
+        """
+        if backend.scope is not None:
+            self.end(backend)
+        else:
+            if backend.reported is not None:
+                backend.reported.restart()
+            # The backend gets no calls before its first health response (gRFC A17).
+            backend.healthy = None if service is not None else True
         load = backend.metrics if backend.metrics is not None and backend.metrics.out_of_band else None
-        # The backend gets no calls before its first health response (gRFC A17).
-        backend.healthy = None if service is not None else True
         if service is not None or load is not None:
             backend.scope = anyio.CancelScope()
             tasks.start_soon(self._run, backend, backend.scope, service, load)
@@ -80,10 +87,15 @@ class ServerWatch:
     ) -> None:
         inherited_deadline.set(None)  # the connection may have been triggered by a handler's call
         context, backoff, random = self._context_for(backend.subchannel), self._backoff, self._random
+
+        def on_health(healthy: bool | None) -> None:
+            if backend.scope is scope:  # a replaced stream may see its failure before its cancellation
+                backend.update_health(healthy)
+
         with scope:
             async with anyio.create_task_group() as tasks:
                 if service is not None:
-                    tasks.start_soon(_watch_health, context, service, backend.update_health, backoff, random)
+                    tasks.start_soon(_watch_health, context, service, on_health, backoff, random)
                 if load is not None:
                     on_report = partial(backend.report, settings=load)
                     tasks.start_soon(_watch_load, context, load.report_period, on_report, backoff, random)

@@ -37,7 +37,7 @@ class SubchannelPool(Openable):
 
     def __init__(self) -> None:
         self._by_key: dict[Hashable, Subchannel] = {}
-        self._users: dict[Hashable, int] = {}
+        self._users: dict[Hashable, dict[Callable[[Subchannel], None], int]] = {}  # with their connection limits
         self._retired: dict[Subchannel, None] = {}
         self._credentials: dict[TlsConfig, Credentials] = {}
         self._owner = TaskOwner("a pool of subchannels")
@@ -87,15 +87,23 @@ class SubchannelPool(Openable):
             subchannel.start(self._tasks)
         # Replace the tuple instead of mutating it: this may run while the observers are being notified.
         subchannel.observers = (*subchannel.observers, observer)
-        self._users[key] = self._users.get(key, 0) + 1
+        self._users.setdefault(key, {})[observer] = 1
         return subchannel
+
+    def _set_max_connections(self, key: Hashable, observer: Callable[[Subchannel], None], limit: int) -> None:
+        """Set one user's limit on a subchannel's connections. The largest limit applies (gRFC A105)."""
+        users = self._users[key]
+        users[observer] = limit
+        self._by_key[key].max_connections = max(users.values())
 
     def give_back(self, key: Hashable, observer: Callable[[Subchannel], None]) -> None:
         """Release a reference to the shared subchannel for ``key``. After the last one, it drains and closes."""
         subchannel = self._by_key[key]
         subchannel.observers = tuple(one for one in subchannel.observers if one != observer)
-        self._users[key] -= 1
-        if not self._users[key]:
+        del self._users[key][observer]
+        if self._users[key]:
+            subchannel.max_connections = max(self._users[key].values())
+        else:
             del self._by_key[key], self._users[key]
             # Track it until it has drained, so that wait_idle() covers it.
             self._retired = {one: None for one in self._retired if one.lives}

@@ -260,7 +260,14 @@ _POLICIES: Final[Mapping[str, Callable[[Node], Balancing]]] = {
 }
 
 
-_KEYS: Final = ("methodConfig", "retryThrottling", "loadBalancingConfig", "loadBalancingPolicy", "healthCheckConfig")
+_KEYS: Final = (
+    "methodConfig",
+    "retryThrottling",
+    "loadBalancingConfig",
+    "loadBalancingPolicy",
+    "healthCheckConfig",
+    "connectionScaling",
+)
 
 
 def read_service_config(config: str | Mapping[str, Any], kind: Callable[..., Config]) -> Config:
@@ -279,7 +286,14 @@ def read_service_config(config: str | Mapping[str, Any], kind: Callable[..., Con
         load_balancing=tuple(_policies(root)),
         balancing=read_balancing(root.items("loadBalancingConfig")),
         health_check=root.optional("healthCheckConfig", _health_check),
+        max_connections_per_subchannel=root.optional("connectionScaling", _connection_scaling),
     )
+
+
+def _connection_scaling(node: Node) -> int | None:
+    node.only("maxConnectionsPerSubchannel")
+    limit: int | None = node.optional("maxConnectionsPerSubchannel", integer)
+    return limit or None
 
 
 def _health_check(node: Node) -> str | None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._base.validation import instance, invalid_argument, whole
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ class ServiceConfig:
         balancing: A fully configured policy. Overrides ``load_balancing``.
         health_check: The service name for client-side health checking (gRFC A17): "" for the whole server, None to
             disable it. Pick first ignores it.
+        max_connections_per_subchannel: Overrides the channel setting of this name (gRFC A105), up to 10 or that
+            setting, whichever is larger.
 
     Example::
 
@@ -43,12 +45,14 @@ class ServiceConfig:
     load_balancing: tuple[str, ...] = ()
     balancing: Balancing | None = None
     health_check: str | None = None
+    max_connections_per_subchannel: int | None = None
     _by_name: dict[str, MethodConfig] = field(init=False, repr=False, compare=False, default_factory=dict)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "methods", tuple(self.methods))
         object.__setattr__(self, "load_balancing", tuple(self.load_balancing))
         self._check_parts()
+        whole("ServiceConfig.max_connections_per_subchannel", self.max_connections_per_subchannel, 1, optional=True)
         for config in self.methods:
             for name in config.names:
                 if name in self._by_name:

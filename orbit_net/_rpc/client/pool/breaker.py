@@ -44,7 +44,7 @@ class BreakerPolicy:
 
     An open circuit rejects calls for the time ``isolation``. The pool then tries to connect in the background, and
     reopens the circuit if that fails. Otherwise the circuit is half-open: one call at a time is allowed, and each
-    success doubles that limit.
+    success doubles that limit. A streaming call is a success as soon as the server responds, however it ends.
 
     Args:
         failures: Consecutive UNAVAILABLE or DEADLINE_EXCEEDED results that open the circuit.

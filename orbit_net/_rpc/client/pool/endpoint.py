@@ -14,6 +14,7 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.pool.breaker import CircuitBreaker
+from orbit_net._rpc.client.pool.call_queue import CallQueue
 from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
 from orbit_net._rpc.client.pool.traffic import EndpointTraffic
 from orbit_net._rpc.deadline import inherited_deadline
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.channel import Channel
     from orbit_net._rpc.client.pool.breaker import BreakerState
     from orbit_net._rpc.client.pool.context import PoolContext
+    from orbit_net._rpc.client.pool.pooled_connection import PooledCall
+    from orbit_net._rpc.client.transport import PendingCall
 
 
 _UNKNOWN_CAPACITY: Final = 100
@@ -41,15 +44,19 @@ _SLACK: Final = 1.0
 
 
 class Member:
-    """One connection of an endpoint: a channel that runs in the pool's task group, and its calls."""
+    """One connection of an endpoint: a channel that runs in the pool's task group, and its calls.
 
-    __slots__ = ("active", "channel", "created", "scope", "tally")
+    ``active`` counts its calls, including waiting ones. ``pins`` counts calls that have moved to another member but
+    still need this one, for its retry state or for a hedged attempt.
+    """
+
+    __slots__ = ("active", "channel", "created", "pins", "scope", "tally")
 
     def __init__(self, channel: Channel, now: float) -> None:
         self.channel = channel
         self.created = now
         self.tally = channel.tally = CallStats(now)
-        self.active = 0
+        self.active = self.pins = 0
         self.scope = anyio.CancelScope()
 
     async def run(self) -> None:
@@ -83,6 +90,9 @@ class Endpoint:
         self.members: list[Member] = []
         self.tally = CallStats(context.clock())
         self.traffic = EndpointTraffic()
+        self.queue = CallQueue(self)
+        self.probes: dict[PooledCall, PendingCall] = {}
+        """The streaming calls that hold a probe slot of the half-open circuit, with their latest attempts."""
         self.breaker = (
             None if context.breaker is None else CircuitBreaker(context.breaker, partial(_on_breaker_change, name))
         )
@@ -93,7 +103,7 @@ class Endpoint:
     def ready(self) -> None:
         """Ensure that there is at least one channel. The first call connects it."""
         if not self.members:
-            self._open()
+            self.open()
 
     def _next(self) -> Channel | None:
         """Return the channel that the next call would use, for probing; None if the pool is closed."""
@@ -105,7 +115,14 @@ class Endpoint:
         assert self.breaker is not None
         assert self._prober is not None
         self._prober.wanted_at = now
+        if self.probes:
+            self._check_probes()
         return self.breaker.begin(now)
+
+    def _check_probes(self) -> None:
+        """Count the probes whose response has arrived, but has not been read by the application."""
+        for probe, attempt in list(self.probes.items()):
+            probe.check_response(attempt.stream)
 
     def failed(self, ticket: int, now: float) -> None:
         """Record a call that got no response. If the circuit opens, start probing in the background."""
@@ -115,17 +132,25 @@ class Endpoint:
         if self.breaker.isolated(now) is not None and not self.context.is_closed():
             self._prober.begin(self.context.tasks)
 
+    def usable(self) -> list[Member]:
+        """Return the members that have not expired.
+
+        An expired one takes no calls and does not count toward the limit, or a long-lived stream could block its
+        replacement.
+        """
+        members, now = self.members, self.context.clock()
+        if members and now - members[0].created >= MAX_AGE:  # the oldest is the first to expire
+            self.clean_up(inf)
+            return [member for member in members if now - member.created < MAX_AGE]
+        return members
+
     def take(self) -> Member:
-        """Return the connection for a call that starts now.
+        """Return the connection for a call that starts now. The queue moves the call if it would have to wait there.
 
         That is the first one with a free stream, so that later ones go idle. If all are full the call gets a new one,
-        up to the limit, and then queues on the least loaded. An expired connection takes no calls and does not count
-        toward the limit, or a long-lived stream could block its replacement.
+        up to the limit, and then counts on the least loaded.
         """
-        usable, now = self.members, self.context.clock()
-        if usable and now - usable[0].created >= MAX_AGE:  # the oldest is the first to expire
-            self.clean_up(inf)
-            usable = [member for member in self.members if now - member.created < MAX_AGE]
+        usable = self.usable()
         capacity = _UNKNOWN_CAPACITY
         for chosen in usable:
             if (known := chosen.capacity()) is not None:  # a new connection probably has the limit of the one before it
@@ -134,7 +159,7 @@ class Endpoint:
                 break
         else:
             if len(usable) < self.context.config.max_connections_per_endpoint:
-                return self._open()
+                return self.open()
             chosen = min(usable, key=lambda member: member.active)
         if observed.connections is not None:
             self._emit(reused=1)
@@ -146,10 +171,12 @@ class Endpoint:
         unused = [
             member
             for member in self.members
-            if not member.active and (now - member.created >= MAX_AGE or now - member.tally.last_used >= max_idle)
+            if not (member.active or member.pins)
+            and (now - member.created >= MAX_AGE or now - member.tally.last_used >= max_idle)
         ]
         for member in unused:
             self.members.remove(member)
+        for member in unused:  # closing one serves the queue, which must not see the others
             member.close()
         if observed.connections is not None:
             self._emit(closed=len(unused))
@@ -160,11 +187,13 @@ class Endpoint:
 
         emit_pool(without_credentials(self.name), **counts)
 
-    def _open(self) -> Member:
+    def open(self) -> Member:
+        """Add a member, which is not connected yet."""
         context = self.context
         channel = context.make_channel(self.name)
         # A call may be created on one member and run on another, so its timers must outlive both.
         channel.context = replace(channel.context, timers=context.timers)
+        channel.transport.on_change = self.queue.serve
         channel.attach(context.tasks)
         member = Member(channel, context.clock())
         self.members.append(member)
@@ -189,6 +218,7 @@ class Endpoint:
 
     def stats(self) -> EndpointStats:
         """Return a snapshot of the endpoint's statistics."""
+        self._check_probes()
         tally, breaker, traffic = self.tally, self.breaker, self.traffic
         return EndpointStats(
             total_requests=tally.started,

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.betterproto_compat import CallMaker
+from orbit_net._rpc.client.pool.breaker import BreakerState
 from orbit_net._rpc.client.pool.traffic import ByteCount
+from orbit_net._rpc.http2.non_grpc_body import http_fault
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.status import Status
@@ -17,10 +19,13 @@ if TYPE_CHECKING:
 
     from orbit_net._base.validation import Timeout
     from orbit_net._rpc.client.call import ClientStream
-    from orbit_net._rpc.client.call_context import CallContext
     from orbit_net._rpc.client.pool.connection_pool import ConnectionPool
     from orbit_net._rpc.client.pool.endpoint import Endpoint, Member
+    from orbit_net._rpc.client.retry.budget import ChannelRetries
+    from orbit_net._rpc.client.stream import AttemptStream
+    from orbit_net._rpc.client.transport import PendingCall
     from orbit_net._rpc.http2.metadata import MetadataLike
+    from orbit_net.errors import OrbitError
 
 
 Request = TypeVar("Request")
@@ -31,28 +36,105 @@ _UNANSWERED: Final = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
 """The statuses that count as circuit breaker failures. Any other shows that the endpoint is responding."""
 
 
-class _PooledCall:
-    """The watcher of one pooled call. It picks the connection, and updates the counters and the circuit breaker.
+class PooledCall:
+    """The watcher and the transport of one pooled call. It updates the counters and the circuit breaker.
 
-    ``tally`` is that of its channel, and ``meter`` counts its bytes. Until the call starts, its channel is the one that
-    created it.
+    The call is counted on ``member``: the one that created it until it starts, and then that of its latest attempt.
+    ``tally`` is that member's, and ``meter`` counts the call's bytes.
     """
 
-    __slots__ = ("_began", "_endpoint", "_member", "_pool", "_streaming", "_ticket", "meter", "tally")
+    __slots__ = (
+        "_began",
+        "_endpoint",
+        "_hedged",
+        "_pinned",
+        "_pool",
+        "_request_stream",
+        "_response_stream",
+        "_ticket",
+        "member",
+        "meter",
+        "tally",
+    )
 
-    def __init__(self, pool: ConnectionPool, endpoint: Endpoint, member: Member, *, streaming: bool) -> None:
+    def __init__(self, pool: ConnectionPool, endpoint: Endpoint, member: Member, cardinality: Cardinality) -> None:
         self._pool = pool
         self._endpoint = endpoint
-        self._member = member
-        self._streaming = streaming
+        self.member = member
+        self._request_stream, self._response_stream = cardinality._value_
         self.tally = member.tally
         self.meter = ByteCount()
         self._began: float | None = None
         self._ticket: int | None = None
+        self._pinned: tuple[Member, ...] = ()
+        self._hedged = False
 
-    def context(self) -> CallContext:
-        """Return the context of the call's channel."""
-        return self._member.channel.context
+    # --- the transport ---------------------------------------------------------------------------
+
+    @property
+    def retries(self) -> ChannelRetries:
+        """The retry state of the call's channel."""
+        return self.member.channel.retries
+
+    @property
+    def last_error(self) -> OrbitError | None:
+        """The last connection error of the call's channel."""
+        return self.member.channel.transport.last_error
+
+    def submit(self, call: PendingCall) -> None:
+        """Start an attempt on the call's connection if that has a free stream and no call waits, else queue it."""
+        endpoint = self._endpoint
+        if (self._response_stream or self._request_stream) and self._ticket is not None:
+            assert endpoint.breaker is not None
+            if endpoint.breaker.state is BreakerState.HALF_OPEN:
+                endpoint.probes[self] = call
+        if endpoint.queue.waiting or not self.member.channel.transport.offer(call):
+            endpoint.queue.add(self, call)
+
+    def withdraw(self, call: PendingCall) -> None:
+        """Remove an attempt from the queue, if it is there."""
+        self._endpoint.queue.withdraw(call)
+
+    def report_timeout(self, call: PendingCall) -> str | None:
+        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+        return self._endpoint.queue.report_timeout(call)
+
+    def move(self, member: Member, attempt: PendingCall) -> None:
+        """Count the call on ``member``, which gets ``attempt``, instead of on the previous one."""
+        old = self.member
+        if member is old:
+            return
+        self._hedged = self._hedged or bool(attempt.tried)
+        self._pinned += (old,)
+        old.pins += 1
+        old.active -= 1
+        old.tally.started -= 1
+        self.member, self.tally = member, member.tally
+        member.active += 1
+        member.tally.begun(self._endpoint.context.clock())
+
+    def _unpin(self) -> None:
+        for member in self._pinned:
+            member.pins -= 1
+        self._pinned = ()
+
+    def check_response(self, stream: AttemptStream | None) -> None:
+        """Count a streaming call as a success for the circuit breaker if the server has responded. Idempotent.
+
+        Its status may come hours later, and is then ignored. A unary call is judged by its status.
+        """
+        if not (self._response_stream or self._request_stream) or stream is None or stream.headers is None:
+            return
+        if not self._hedged:
+            self._unpin()  # the call is committed to its present connection
+        # The error page of a proxy does not show that the server is up.
+        if self._ticket is not None and http_fault(stream.headers) is None:
+            endpoint, ticket, self._ticket = self._endpoint, self._ticket, None
+            assert endpoint.breaker is not None
+            endpoint.probes.pop(self, None)
+            endpoint.breaker.succeeded(ticket)
+
+    # --- the watcher -----------------------------------------------------------------------------
 
     def begun(self) -> Failure | None:
         """Pick a connection and count the call, or reject it if the pool is closed or the circuit is open."""
@@ -67,7 +149,7 @@ class _PooledCall:
                     Status.UNAVAILABLE, f"the circuit breaker for {endpoint.name} is open after repeated failures"
                 )
         # Picked and counted together: calls that are created before any of them starts must see each other's load.
-        member = self._member = endpoint.take()
+        member = self.member = endpoint.take()
         member.active += 1
         self.tally = member.tally
         self._began = now
@@ -79,23 +161,28 @@ class _PooledCall:
         """Count the call's result. None and CANCELLED mean that the caller abandoned it."""
         if self._began is None:
             return
-        endpoint, member = self._endpoint, self._member
+        endpoint, member = self._endpoint, self.member
         now = endpoint.context.clock()
         member.active -= 1
+        if self._pinned:
+            self._unpin()
+        if endpoint.probes:
+            endpoint.probes.pop(self, None)
         # An abandoned call is neither a server error nor a latency sample.
         ok = status is _OK
         left = not ok and status in (None, Status.CANCELLED)
-        seconds = None if left or self._streaming else now - self._began
+        seconds = None if left or self._response_stream else now - self._began
         for tally in (self.tally, endpoint.tally, endpoint.context.tally):
             tally.ended(status, now, seconds)
         endpoint.traffic.count(self.meter, now, failed=not (ok or left))
         if endpoint.breaker is not None and self._ticket is not None:
+            ticket, self._ticket = self._ticket, None
             if left:
-                endpoint.breaker.abandoned(self._ticket)
+                endpoint.breaker.abandoned(ticket)
             elif status in _UNANSWERED:
-                endpoint.failed(self._ticket, now)
+                endpoint.failed(ticket, now)
             else:
-                endpoint.breaker.succeeded(self._ticket)
+                endpoint.breaker.succeeded(ticket)
 
 
 @set_module("orbit_net.client")
@@ -120,14 +207,14 @@ class PooledConnection(CallMaker):
     ) -> ClientStream[Request, Reply]:
         """Create a call on a pooled connection, like :meth:`Channel.request <orbit_net.client.Channel.request>`.
 
-        The connection is picked when the call starts. The pool's ``request_timeout`` limits each attempt of a call with
-        a unary response. While the endpoint's circuit breaker is open, the call fails with UNAVAILABLE when it starts.
-        Raises :class:`NetworkError` if the pool is closed.
+        Each attempt takes the first free stream on any connection to the endpoint. The pool's ``request_timeout``
+        limits each attempt of a call with a unary response. While the endpoint's circuit breaker is open, the call
+        fails with UNAVAILABLE when it starts. Raises :class:`NetworkError` if the pool is closed.
         """
         endpoint = self._pool.endpoint(self.target)
         endpoint.ready()
         member = endpoint.members[-1]
-        watcher = _PooledCall(self._pool, endpoint, member, streaming=cardinality._value_[1])
+        watcher = PooledCall(self._pool, endpoint, member, cardinality)
         stream = member.channel.request(
             name,
             cardinality,
@@ -139,7 +226,7 @@ class PooledConnection(CallMaker):
             watcher=watcher,
             **options,
         )
-        stream._call.picked_context = watcher.context  # noqa: SLF001 - not part of the stream's public API
+        stream._call.pooled = watcher  # noqa: SLF001 - not part of the stream's public API
         return stream
 
     def __repr__(self) -> str:

@@ -44,6 +44,8 @@ class WebConnection(ABC):
     attributes = TypedAttributeProvider()
     pinged_too_often = going_away = False
     lives = True
+    is_pool = True
+    """Whether ``capacity`` is our own limit on HTTP/1.1 connections or requests, which a subchannel must not exceed."""
     tasks: RecurringTasks
     _running = _closed = False
 

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 class Http2Client(WebConnection):
     """Mirrors the state of an HTTP/2 connection, whose keepalive, idle timeout and GOAWAY handling apply."""
 
+    is_pool = False
+
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection.peer, connection.capacity)
         self.attributes = connection.attributes
