@@ -495,7 +495,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     def _commit(self) -> None:
         """Commit the call: response headers rule out a retry (gRFC A6)."""
         self._headers_read = True
-        self._call.replay.commit()
+        call = self._call
+        call.replay.commit()
+        if call.pooled is not None:
+            call.pooled.check_response(call.stream)
 
     async def _decode(self, data: bytes, stream: AttemptStream) -> Reply:
         self._received += 1

@@ -15,7 +15,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, capable, instance, invalid_argument, remaining, timeout_of
 from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net._rpc.client.balancer.pick_first import PickFirst
-from orbit_net._rpc.client.balancer.plan import Plan
+from orbit_net._rpc.client.balancer.plan import Plan, connection_limit
 from orbit_net._rpc.client.call import ClientStream
 from orbit_net._rpc.client.call_context import CallContext
 from orbit_net._rpc.client.config.method_table import MethodTable
@@ -154,7 +154,8 @@ def transport_for(
     balancing = plan.balancing
     # Most channels have one server, and skip the per-call pick.
     if isinstance(balancing, PickFirst) and pool is None and resolve is None:
-        make = partial(Subchannel, name=target, settings=settings, random=random, observer=observer)
+        limit = plan.max_connections
+        make = partial(Subchannel, name=target, settings=settings, random=random, observer=observer, connections=limit)
         if isinstance(resolver, FixedResolver):
             [endpoint, *more] = resolver.endpoints
             [address, *others] = endpoint.addresses
@@ -458,7 +459,11 @@ class Channel(compat.CallMaker, Openable):
         if config is not self._methods.config:
             self.retries.configure(config)
             self._methods.configure(config)
-        return Plan(balancing=self._balancing or config.balancing or PickFirst(), health_check=config.health_check)
+        return Plan(
+            balancing=self._balancing or config.balancing or PickFirst(),
+            health_check=config.health_check,
+            max_connections=connection_limit(self.settings, config),
+        )
 
     def _context_for(self, transport: ClientTransport) -> CallContext:
         return self.context.aside(transport)
