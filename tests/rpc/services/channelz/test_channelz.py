@@ -13,9 +13,10 @@ from orbit_net.errors import ConfigurationError, ConnectError, RpcError
 from orbit_net.proto.grpc.channelz import v1
 from orbit_net.proto.grpc.channelz.v1 import ChannelConnectivityStateState as State
 from orbit_net.proto.grpc.channelz.v1.services import ChannelzStub
-from orbit_net.server import Server
+from orbit_net.server import Server, ServerSettings
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
+from support.held_streams import held
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
@@ -129,6 +130,16 @@ async def test_channelz_call_counts_outlive_connections(watched):
     assert _counts((await watched.told_subchannel()).data) == (2, 2, 0)
     assert (await watched.told_subchannel()).socket_ref == []
     assert _counts((await watched.told_server()).data) == (2, 2, 0)
+
+
+async def test_channelz_lists_all_connections_of_a_subchannel_and_their_limit(watched):
+    _, target = await watched.server(settings=ServerSettings(max_concurrent_streams=1))
+    _, stub = await watched.channel(target, settings=ChannelSettings(max_connections_per_subchannel=3))
+    async with held(stub) as calls:
+        await calls.open(2)
+        await calls.running(2)
+        told = await watched.told_subchannel()
+    assert (len(told.socket_ref), told.data.max_connections_per_subchannel, _counts(told.data)) == (2, 3, (2, 0, 0))
 
 
 async def test_channelz_counts_and_traces_a_connect_failure(watched):
