@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 import warnings
 from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.closing import BackgroundClose
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
     from types import TracebackType
-
-
-_log = logging.getLogger("orbit_net.containment")
 
 
 class Openable:
@@ -37,7 +33,8 @@ class Openable:
         """Close the resource and wait for its tasks. Cancellation skips the graceful part, but leaks no task.
 
         Idempotent, and allowed before :meth:`open`. Raises :class:`ConfigurationError` in another event loop, unless
-        the resource's own has closed.
+        the resource's own has closed. Code that the resource itself runs, such as a handler or an actor's method, only
+        starts the close and is then cancelled by it.
         """
         raise NotImplementedError
 
@@ -47,9 +44,7 @@ class Openable:
         Errors are logged, and :meth:`aclose` waits for completion. No effect without a running event loop.
         """
         with suppress(RuntimeError):
-            spawn = current_backend().spawn
-            ending = _BackgroundClose()
-            ending.task = spawn(ending.run, self)
+            BackgroundClose(self.aclose)
 
     async def __aenter__(self) -> Self:
         entering = _root.set(_BLOCK)
@@ -63,22 +58,6 @@ class Openable:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.aclose()
-
-
-class _BackgroundClose:
-    """A background close. Holds a reference to its task, since asyncio keeps only weak ones."""
-
-    _all: ClassVar[set[_BackgroundClose]] = set()
-    task: object = None
-
-    async def run(self, resource: Openable) -> None:
-        self._all.add(self)
-        try:
-            await resource.aclose()
-        except Exception:  # noqa: BLE001 - there is no caller to raise it to
-            _log.error("closing %r failed", resource, exc_info=True)
-        finally:
-            self._all.discard(self)
 
 
 class RootResource:
@@ -125,7 +104,8 @@ def opening(kind: str) -> Iterator[None]:
 
 def detach_from_root() -> None:
     """Detach this task from the root that was being opened when it was started."""
-    _root.set(None)
+    if _root.get() is not None:
+        _root.set(None)
 
 
 async def close_in_turn(*closers: Callable[[], Awaitable[object]]) -> None:

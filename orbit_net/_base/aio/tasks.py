@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, Self
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import block_of_this_task, current_backend
+from orbit_net._base.aio.closing import Caller, run_close
 from orbit_net._base.aio.lifecycle import Openable, detach_from_root, entered_twice, opened_elsewhere, root_of
 from orbit_net._base.aio.user_errors import reraise_fatal
 
@@ -25,6 +27,9 @@ __all__ = [
     "Tasks",
     "entered_twice",
 ]
+
+_task_scope: Final[ContextVar[anyio.CancelScope | None]] = ContextVar("orbit_net_task", default=None)
+"""The outermost scope of the owner's task that the current task is, or descends from."""
 
 
 class Tasks(Protocol):
@@ -169,6 +174,7 @@ class TaskOwner(Openable):
         self, scope: anyio.CancelScope, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]
     ) -> None:
         detach_from_root()
+        _task_scope.set(scope)
         try:
             with scope:
                 await task(*args)
@@ -250,15 +256,25 @@ class TaskOwner(Openable):
             if self._block is not None:
                 self._block.interrupt()
 
+    def caller(self) -> Caller | None:
+        """Return the running task of this owner that the current task is or descends from, if there is one."""
+        scope = _task_scope.get()
+        if scope not in self._tasks:
+            return None
+        return Caller(lambda: scope in self._tasks, anyio.get_current_task().id == id(self._tasks[scope]))
+
     async def close(  # type: ignore[override]  # async here: it waits for the tasks
         self, finish: Callable[[], Awaitable[object]] | None = None
     ) -> None:
         """Await ``finish()`` while the tasks still run, then cancel them and wait until all have ended.
 
         Raises a task's fatal exception, once. A second call waits for the first. Raises :class:`ConfigurationError` in
-        another event loop, unless the owner's has closed.
+        another event loop, unless the owner's has closed. One of the tasks only starts the close (see :mod:`.closing`).
         """
         self.check_home()
+        await run_close(partial(self._close, finish), self.caller())
+
+    async def _close(self, finish: Callable[[], Awaitable[object]] | None) -> None:
         background, self._background_close = self._background_close, None
         if background is not None:
             background.cancel()

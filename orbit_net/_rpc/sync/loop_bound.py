@@ -53,6 +53,11 @@ class LoopBound(Generic[Kind]):
         """The async object of this process's main loop, for inspection. It may not be open."""
         return self._object
 
+    @property
+    def closed(self) -> bool:
+        """Whether :meth:`close` was called."""
+        return self._closed
+
     def on_loop(self) -> tuple[LoopThread, Kind]:
         """Return a loop that the caller can wait for, and its open object. Raises :class:`ConfigurationError`."""
         thread = numbered(MAIN) if self._is_server else loop_thread()

@@ -1,0 +1,103 @@
+"""The rule that a close or a drain never waits for its own caller.
+
+A close waits for the resource's work: its tasks, calls and actor turns. Code that runs as part of that work, such as a
+Shutdown method, would wait for itself. So the close runs in a task of its own, and such a caller stops waiting for it.
+
+Context variables tell which work a task descends from, but not whether that work awaits the task: ``asyncio.gather``
+and a forgotten ``asyncio.create_task`` look alike. A descendant therefore waits briefly. If the work has ended by then,
+it did not depend on the descendant, which then waits for the whole close like any other task.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextvars import Context
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
+
+import anyio
+
+from orbit_net._base.aio.backend import current_backend
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+_log: Final = logging.getLogger("orbit_net.containment")
+
+_DESCENDANT_WAIT: Final = 0.5
+"""Seconds after which work that has not ended is assumed to await its descendant."""
+
+
+class Caller(NamedTuple):
+    """The piece of a resource's own work on whose behalf the current task runs.
+
+    Attributes:
+        is_running: Returns whether the work is still in progress.
+        is_direct: Whether the current task is the one that does the work, and not a descendant.
+        wait_for_others: Waits until the close depends on nothing but such callers.
+    """
+
+    is_running: Callable[[], bool]
+    is_direct: bool
+    wait_for_others: Callable[[], Awaitable[object]] | None = None
+
+
+async def wait_for_close(wait: Callable[[], Awaitable[object]], caller: Caller | None) -> None:
+    """Await ``wait()``, which ends with a close, unless that close is waiting for ``caller``."""
+    if caller is not None:
+        if caller.wait_for_others is not None:
+            await caller.wait_for_others()
+        if caller.is_direct:
+            return
+        with anyio.move_on_after(_DESCENDANT_WAIT):
+            await wait()
+            return
+        if caller.is_running():
+            return
+    await wait()
+
+
+async def run_close(close: Callable[[], Awaitable[object]], caller: Caller | None) -> None:
+    """Await ``close()``. With a ``caller`` it runs in the background, and continues when the caller stops waiting."""
+    if caller is None:
+        await close()
+    else:
+        await wait_for_close(BackgroundClose(close).wait, caller)
+
+
+class BackgroundClose:
+    """Runs ``close()`` in a task that descends from no work. An error is logged unless :meth:`wait` raises it."""
+
+    _all: ClassVar[set[BackgroundClose]] = set()
+    """The unfinished ones, since asyncio keeps only weak references to tasks."""
+
+    def __init__(self, close: Callable[[], Awaitable[object]]) -> None:
+        spawn = current_backend().spawn
+        self._ended = anyio.Event()
+        self._awaited = False
+        self._error: BaseException | None = None
+        self._task = Context().run(spawn, self._run, close)
+
+    async def _run(self, close: Callable[[], Awaitable[object]]) -> None:
+        self._all.add(self)
+        try:
+            await close()
+        except BaseException as error:
+            if self._awaited and not isinstance(error, anyio.get_cancelled_exc_class()):
+                self._error = error
+            elif isinstance(error, Exception):
+                _log.error("closing %r failed", getattr(close, "__self__", close), exc_info=True)
+            else:
+                raise
+        finally:
+            self._all.discard(self)
+            self._ended.set()
+
+    async def wait(self) -> None:
+        """Wait until the close has ended, and raise its error."""
+        self._awaited = True
+        try:
+            await self._ended.wait()
+        finally:
+            self._awaited = False
+        if self._error is not None:
+            raise self._error
