@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 import anyio.lowlevel
 
+from orbit_net._base.aio.closing import Caller, run_close
 from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
 from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.observe.topics import observed
@@ -18,7 +19,7 @@ from orbit_net._base.public import set_module
 from orbit_net._cluster.actors.activation import Activation, Phase
 from orbit_net._cluster.actors.actor_stats import emit_rejection
 from orbit_net._cluster.actors.actor_type import ActorType, is_typed, name_of
-from orbit_net._cluster.actors.chain import comes_back, free
+from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.mailbox import Turn
@@ -210,6 +211,17 @@ class ActorServer(Openable):
 
     async def aclose(self) -> None:
         """Cancel all actors immediately, and fail the invocations that have not started."""
+        await run_close(self._aclose, self._caller() or self._tasks.caller())
+
+    def _caller(self) -> Caller | None:
+        """Return the running method or hook of a local actor that the current task works for, if there is one."""
+        turn = calling.get()
+        if turn is None or turn.over or turn.reference not in self._activations:
+            return None
+        task = self._tasks.caller()
+        return Caller(lambda: not turn.over, task is not None and task.is_direct)
+
+    async def _aclose(self) -> None:
         try:
             await self._tasks.close()
         finally:
@@ -217,7 +229,13 @@ class ActorServer(Openable):
                 activation.abandon()
 
     async def drain(self) -> None:
-        """Let every actor finish its mailbox, and deactivate it. Cancelling the wait does not stop the deactivation."""
+        """Let every actor finish its mailbox, and deactivate it. Cancelling the wait does not stop the deactivation.
+
+        In an actor's method or hook, this only starts the drain: other actors may be waiting for that one.
+        """
+        await run_close(self._drain, self._caller())
+
+    async def _drain(self) -> None:
         # Loop, because an invocation that arrives during a deactivation can activate the actor again.
         while self._activations:
             self.deactivate_all()

@@ -7,6 +7,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
+from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.lifecycle import opening
 from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.observe.topics import observed
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
+    from orbit_net._base.aio.closing import Caller
     from orbit_net._cluster.actors.connection_service import OrbitConnectionService
     from orbit_net._cluster.actors.durable.reference import DurableRef
     from orbit_net._cluster.actors.durable.registry import Registry
@@ -293,6 +295,12 @@ class ActorNode(Openable):
 
     async def aclose(self) -> None:
         """Stop immediately: pending invocations fail and actors are cancelled. See :meth:`drain`."""
+        await run_close(self._aclose, self._caller() or self.actors._tasks.caller() or self._tasks.caller())  # noqa: SLF001
+
+    def _caller(self) -> Caller | None:
+        return self.actors._caller()  # noqa: SLF001 - internal to this package
+
+    async def _aclose(self) -> None:
         if self._unsubscribe is not None:
             self._unsubscribe()
         self.status = NodeStatus.STOPPED
@@ -317,7 +325,11 @@ class ActorNode(Openable):
 
         Returns once the peers' invocation streams to this node have ended; shut down the gRPC server after that.
         Invocations that this node has sent continue. If the call is cancelled, the node's status stays DRAINING.
+        In a method or hook of one of the node's actors, this only starts the drain.
         """
+        await run_close(self._drain, self._caller())
+
+    async def _drain(self) -> None:
         self.status = NodeStatus.DRAINING
         # Publish the status first, so that new actors are placed elsewhere. Then deactivate the actors, and end each
         # stream once its requests are answered.

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import inspect
 import logging
+from contextvars import Context
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 import anyio
 from anyio import to_thread
 
+from orbit_net._base.aio.closing import run_close, wait_for_close
 from orbit_net._base.aio.lifecycle import close_in_turn, opening
 from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
 from orbit_net._base.extras import install_command
@@ -44,6 +47,7 @@ if TYPE_CHECKING:
     import signal
     from collections.abc import Callable, Collection, Sequence
 
+    from orbit_net._base.aio.closing import Caller
     from orbit_net.interceptor import Interceptor
     from orbit_net.keyspace import Keyspace
     from orbit_net.messaging import ActorNode
@@ -296,6 +300,14 @@ class OrbitNode(Openable):
 
     async def aclose(self) -> None:
         """Stop the node immediately. Call :meth:`drain` first for a graceful shutdown."""
+        raft_task = None if self.raft is None else self.raft._tasks.caller()  # noqa: SLF001 - runs event handlers
+        await run_close(self._aclose, self._caller() or raft_task or self._tasks.caller())
+
+    def _caller(self) -> Caller | None:
+        """Return the actor's turn or the call that the current task works for, if this node runs it."""
+        return self.actors._caller() or self.server._caller()  # noqa: SLF001 - not public
+
+    async def _aclose(self) -> None:
         # Actors close first: they release their entries in the directory, which may be on this server.
         closers = [self._tasks.close, self.actors.aclose]
         if self._parts.store.database is not None:
@@ -315,6 +327,7 @@ class OrbitNode(Openable):
             self.metrics.close()
             self._links.close()
             if self._tasks.opened:
+                self._readiness.enter(Stage.GONE)  # ends run()
                 _log.info("%s has stopped", self.node_id, extra={"node": str(self.node_id)})
 
     async def wait_ready(self) -> None:
@@ -368,17 +381,19 @@ class OrbitNode(Openable):
             self._readiness.enter(Stage.LEAVING)
             if self._joining is not None:
                 self._joining.cancel()  # a stopping node must not appear in the directory
-            self._tasks.start_soon(self._shutdown.run)
+            # In an empty context: the shutdown is not part of a handler or an actor that starts it.
+            Context().run(self._tasks.start_soon, self._shutdown.run)
 
     async def drain(self) -> None:
         """Shut down gracefully: hand over Raft leadership and actors, then finish open calls, within ``config.drain``.
 
         Returns when no call is open; exiting the node's ``async with`` block then stops its remaining components. The
-        shutdown continues if this call is cancelled.
+        shutdown continues if this call is cancelled. In one of the node's handlers, this returns when the other calls
+        have finished. In one of its actors, it only starts the shutdown.
         """
         self._check()
         self.leave()
-        await self._readiness.wait_stage(Stage.GONE)
+        await wait_for_close(partial(self._readiness.wait_stage, Stage.GONE), self._caller())
 
     def _check(self) -> None:
         if not self._tasks.opened:

@@ -11,6 +11,7 @@ from anyio import to_thread
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
@@ -150,6 +151,9 @@ class RaftConsensus(Openable):
 
     async def aclose(self) -> None:
         """Stop the node, fail all waiting calls, and close the storage."""
+        await run_close(self._aclose, self._tasks.caller())  # an event handler must not close the storage early
+
+    async def _aclose(self) -> None:
         try:
             await self._tasks.close()
         finally:
