@@ -34,6 +34,8 @@ _MAX_BATCH: Final = 65_536
 """Bytes of messages that pass between a thread and the event loop before the thread waits for the loop again."""
 _MESSAGE_COST: Final = 1_024
 """Added to the size of each, which bounds their number."""
+_MAX_BACKLOG: Final = 64 * 2**20
+"""Bytes of responses that may be queued from the event loop's thread, which cannot wait for a slow client."""
 _IDENTITY_KEYS: Final = ("x509_subject_alternative_name", "x509_common_name")
 
 
@@ -192,7 +194,7 @@ class ThreadContext(BaseContext, ServicerContext):
     """
 
     _ending = _aborted = _cancelled = _headers_sent = _started = False
-    _posted = 0
+    _posted = _backlog = 0
 
     def __init__(self, call: ServerStream[Any, Any], first: bytes | None) -> None:
         self._call = call
@@ -375,8 +377,15 @@ class ThreadContext(BaseContext, ServicerContext):
         if not self.is_active():
             raise _CallEndedError
         compress, self._compress_next, self._headers_sent = self._compress_next, True, True
+        if self._thread.on_loop:
+            if self._backlog > _MAX_BACKLOG:
+                self._end((Status.RESOURCE_EXHAUSTED, "the client reads the responses too slowly"))
+                raise _CallEndedError
+            self._backlog += len(data) + _MESSAGE_COST
+            self._thread.post(self._send_backlog, data, compress)
+            return
         self._posted += len(data) + _MESSAGE_COST
-        if self._posted < _MAX_BATCH or self._thread.on_loop:
+        if self._posted < _MAX_BATCH:
             self._thread.post(self._send_message, data, compress)
             return
         self._posted = 0
@@ -387,6 +396,10 @@ class ThreadContext(BaseContext, ServicerContext):
             raise _CallEndedError from None
 
     # --- on the event loop ---
+
+    async def _send_backlog(self, data: bytes, compress: bool) -> None:
+        await self._send_message(data, compress)
+        self._backlog -= len(data) + _MESSAGE_COST
 
     async def _receive_batch(self) -> list[bytes]:
         """Wait for a request, and take along others that have arrived, which saves a thread switch for each."""

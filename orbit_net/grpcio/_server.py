@@ -39,6 +39,27 @@ _WAIT_SLICE: Final = 0.1
 """Seconds per wait for termination. On Windows, Ctrl-C is noticed only between two waits."""
 
 
+class _Stopped(threading.Event):
+    """The end of a server. One of its own handlers waits for the other calls only, and can then respond."""
+
+    def __init__(self, thread: LoopThread | None, native: NativeServer) -> None:
+        super().__init__()
+        self._thread = thread
+        self._native = native
+
+    def wait(self, timeout: float | None = None) -> bool:
+        if self._thread is None or self._native._own_call() is None:
+            return super().wait(timeout)
+        return self._thread.run(_wait_in_handler, self._native, timeout)
+
+
+async def _wait_in_handler(native: NativeServer, timeout: float | None) -> bool:
+    with anyio.move_on_after(timeout):
+        await native.wait_closed()
+        return True
+    return False
+
+
 class _Server(BaseServer, Server):
     """The blocking server. As in grpcio, it stops when it is garbage-collected."""
 
@@ -85,14 +106,15 @@ class _Server(BaseServer, Server):
     def _begin_stop(self, thread: LoopThread | None, grace: float | None) -> threading.Event:
         """Start the shutdown in the background, and return the event of its end."""
         # A new event: a signal handler may wait for it while the interrupted wait_for_termination() holds its own.
-        stopped = threading.Event()
+        stopped = _Stopped(thread, self._native)
         if thread is None or self._terminated.is_set():
             stopped.set()
             return stopped
         self._stops.append(stopped)
         events = stopped, self._terminated
         try:
-            thread.begin(Operation(_stop, (thread, self._native, grace, events), thread.threads))
+            # In an empty context: the shutdown is not part of a handler that starts it.
+            thread.begin(Context().run(Operation, _stop, (thread, self._native, grace, events), thread.threads))
         except ConfigurationError:  # the program is exiting, or this is a forked child
             for event in events:
                 event.set()
@@ -100,6 +122,8 @@ class _Server(BaseServer, Server):
 
     def wait_for_termination(self, timeout: float | None = None) -> bool:
         """Wait until the server has stopped. Return True if ``timeout`` expired first."""
+        if self._native._own_call() is not None:
+            return not _Stopped(self._thread, self._native).wait(timeout)
         deadline = float("inf") if timeout is None else time.monotonic() + timeout
         while not self._terminated.wait(min(_WAIT_SLICE, max(0.0, deadline - time.monotonic()))):
             if time.monotonic() >= deadline:

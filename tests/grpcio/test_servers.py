@@ -12,8 +12,10 @@ import anyio
 import pytest
 
 from orbit_net import grpcio as grpc
+from orbit_net._base.aio import closing
 from orbit_net.client import Channel, TlsConfig
 from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.grpcio import _context
 from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.observe import CallEnded
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
@@ -24,6 +26,7 @@ from orbit_net.status import Status
 from support.certificates import Authority
 from support.echo import EchoStub, RawCodec
 from support.event_recorder import Witness
+from support.settle import until
 
 pytestmark = pytest.mark.anyio
 
@@ -424,3 +427,47 @@ async def test_grpcio_servicers_run_on_a_native_server_with_its_interceptors(aio
             await check_all_kinds(EchoStub(raw))
             await HealthStub(channel).check(HealthCheckRequest())
     assert len(seen) == 5
+
+
+@both_servers
+@pytest.mark.parametrize("wait", ["stop", "wait_for_termination"])
+async def test_handler_that_stops_its_server_gracefully_responds(aio, wait, monkeypatch):
+    monkeypatch.setattr(closing, "_DESCENDANT_WAIT", 0.02)
+
+    def blocking(request, context):
+        stopped = server.stop(600)
+        assert stopped.wait() if wait == "stop" else not server.wait_for_termination()
+        return request
+
+    async def on_loop(request, context):
+        await server.stop(600)
+        assert wait == "stop" or not await server.wait_for_termination()
+        return request
+
+    async with serving(echo(Unary=on_loop if aio else blocking), aio=aio) as (server, stub):
+        assert await stub.unary(b"a", timeout=5) == b"a"
+        waiting = server.wait_for_termination
+        assert not await (waiting(5) if aio else anyio.to_thread.run_sync(waiting, 5))
+
+
+async def test_responses_pushed_from_the_event_loop_are_bounded(monkeypatch):
+    monkeypatch.setattr(_context, "_MAX_BACKLOG", 10_000)
+    pushers, servicers = [], grpc.Servicers()
+
+    def count(request, context, push):
+        pushers.append(push)
+
+    count.experimental_non_blocking = True
+    servicers.add_generic_rpc_handlers([echo(Count=count)])
+    async with Server([servicers]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=RawCodec()) as channel, anyio.create_task_group() as tasks:
+
+            async def flood():
+                await until(lambda: pushers)
+                for _ in range(100):
+                    pushers[0](b"x")
+
+            tasks.start_soon(flood)
+            status, _ = await failure_of(collect(EchoStub(channel).count(b"", timeout=5)))
+    assert status is Status.RESOURCE_EXHAUSTED

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, isawaitable, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
@@ -12,6 +13,7 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import block_of_this_task, is_loop_shutdown
+from orbit_net._base.aio.closing import wait_for_close
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import close_iterator, reraise_fatal
 from orbit_net._rpc.deadline import inherited_deadline
@@ -206,15 +208,15 @@ class Server(BaseServer, AbstractServer):
     async def stop(self, grace: float | None) -> None:
         """Reject new calls, cancel open ones after ``grace`` seconds, and wait briefly for their handlers.
 
-        Of concurrent calls, the shortest grace period applies. Cancelling this does not shorten it. A handler that
-        awaits this is cancelled like any other.
+        Of concurrent calls, the shortest grace period applies. Cancelling this does not shorten it. In a handler, this
+        waits for the other calls only, and the handler can still respond. Without ``grace`` it is cancelled too.
         """
         self._release_ports()
         if self._started and not self._stopped:
             self._native._tasks.check_home()
             self._stopping = True
             # In a task of its own: the caller may be a handler, which the shutdown cancels and waits for.
-            self._shutdowns.append(Background(partial(self._shut_down, grace)))
+            self._shutdowns.append(Context().run(Background, partial(self._shut_down, grace)))
             await self.wait_for_termination()
             await anyio.lowlevel.checkpoint()  # other callers of wait_for_termination() return first
             failure, self._failure = self._failure, None
@@ -240,9 +242,13 @@ class Server(BaseServer, AbstractServer):
     async def wait_for_termination(self, timeout: float | None = None) -> bool:
         """Wait until the server has stopped. Return True if ``timeout`` expired first."""
         with anyio.move_on_after(math.inf if timeout is None else timeout):
-            while not self._stopped:
-                await self._changed.wait()
+            await wait_for_close(self._wait_stopped, self._native._caller())
+            return False
         return not self._stopped
+
+    async def _wait_stopped(self) -> None:
+        while not self._stopped:
+            await self._changed.wait()
 
     def __del__(self) -> None:
         self._release_ports()
