@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator, AsyncIterable
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,6 +37,11 @@ HALF_CLOSED: Final = "cannot write after done_writing()"
 _OK: Final = StatusCode.OK
 _INTERRUPTED: Final = Ending(StatusCode.UNAVAILABLE, "the call's task was cancelled, as when the event loop shuts down")
 """Not CANCELLED, whose ``CancelledError`` would silently end the task that reads the call."""
+_LINGER: Final = 10.0
+"""Seconds that the server gets, after the last request, for a bidirectional call that was dropped unread."""
+
+own_call: Final[ContextVar[object]] = ContextVar("orbit_net_grpcio_call", default=None)
+"""The call whose interceptors or request iterator the current task runs."""
 
 
 class AioExchange(Exchange):
@@ -48,12 +53,17 @@ class AioExchange(Exchange):
     """
 
     parked = False
+    half_closed = False
+    """Whether the application has supplied its last request."""
+    _lingering: Background | None = None
+    _unread = False
     callbacks: list[Callable[[], object]] | None = None
     _signal: Signal | None = None
     _task: Background | None = None
 
     def start(self) -> None:
         if self.ending is None:
+            self.method._channel._bind()
             self.method._channel._calls.add(self)
             self._task = Background(partial(self.run, _INTERRUPTED))
 
@@ -103,11 +113,27 @@ class AioExchange(Exchange):
     def changed(self) -> None:
         if self._signal is not None:
             self._signal.set()
+        if self._unread:
+            self.responses.clear()
         if self.ending is not None:
             self.method._channel._forget(self)
             if self.callbacks is not None:
                 callbacks, self.callbacks = self.callbacks, None
                 run_callbacks(callbacks)
+
+    def linger(self) -> None:
+        """Discard the responses, let the requests be sent and processed, and then cancel a call that is still open."""
+        if self.ending is None and not self._unread:
+            self._unread = True
+            self.changed()
+            self.wakeup.set()
+            self._lingering = Background(self._linger)
+
+    async def _linger(self) -> None:
+        await self.wait(lambda: self.half_closed)
+        with anyio.move_on_after(_LINGER):
+            await self.wait()
+        self.abort()
 
     def stop(self) -> None:
         self.release()
@@ -144,6 +170,7 @@ class AioExchange(Exchange):
 
     async def serialized(self, requests: RequestIterableType) -> AsyncIterator[Payload]:
         """Yield the serialized requests. An exception from the iterator cancels the call."""
+        own_call.set(self)
         try:
             async for request in requests if isinstance(requests, AsyncIterable) else _asynchronous(requests):
                 payload = self.method._serialize(request)
@@ -151,6 +178,8 @@ class AioExchange(Exchange):
                     self.abort(UNSERIALIZABLE)
                     return
                 yield payload
+            self.half_closed = True
+            self.changed()
         except Exception:  # noqa: BLE001 - application code
             _log.exception("the request iterator of %s failed", self.method._path)
             self.abort()
@@ -162,6 +191,24 @@ class AioExchange(Exchange):
 async def _asynchronous(requests: Iterable[Any]) -> AsyncIterator[Any]:
     for request in requests:
         yield request
+
+
+class Droppable:
+    """A streaming call that ends when its last reference is dropped.
+
+    The exception is a call that has all its requests, from an iterator or by ``done_writing()``, and was never read.
+    Its purpose is to deliver them, so it continues as a unary call does.
+    """
+
+    _was_read = False
+    _has_all_requests = False
+
+    def _when_dropped(self, *, delivers: bool) -> None:
+        """Hand the end of the call to its event loop. Runs in any thread, also in the middle of the loop's own code."""
+        raise NotImplementedError
+
+    def __del__(self) -> None:
+        self._when_dropped(delivers=self._has_all_requests and not self._was_read)
 
 
 class Call(base.Call):
@@ -282,7 +329,14 @@ class Responses(AsyncGenerator[Any, None]):
         return await super().athrow(typ, val, tb)  # it raises the exception
 
 
-class _StreamResponse(Call):
+class _StreamingCall(Call, Droppable):
+    def _when_dropped(self, *, delivers: bool) -> None:
+        exchange = self._exchange
+        if exchange.ending is None and (exchange._streaming or not delivers):
+            exchange.method._channel._call_soon(exchange.linger if delivers else exchange.abort)
+
+
+class _StreamResponse(_StreamingCall):
     _iterated: bool | None = None
     _iterator_closed = False
 
@@ -302,6 +356,7 @@ class _StreamResponse(Call):
 
     async def _read(self) -> Any:
         exchange = self._exchange
+        self._was_read = True
         if not exchange.responses:
             await exchange.wait_or_cancel(exchange.readable)
         if exchange.readable():
@@ -315,18 +370,12 @@ class _StreamResponse(Call):
         self._raise_for_status()
         return EOF
 
-    def __del__(self) -> None:
-        # Nothing can read the responses any more. A call that still sends from an iterator is left to finish.
-        exchange = self._exchange
-        if exchange.ending is None and exchange.requests is None:
-            exchange.method._channel._call_soon(exchange.abort)
 
-
-class _StreamRequest(Call):
+class _StreamRequest(_StreamingCall):
     def __init__(self, exchange: AioExchange, requests: RequestIterableType | None) -> None:
         super().__init__(exchange)
         self._writable = requests is None
-        self._half_closed = False
+        self._has_all_requests = requests is not None
         if requests is not None:
             exchange.requests = exchange.serialized(requests)
         exchange.start()
@@ -336,19 +385,21 @@ class _StreamRequest(Call):
             raise UsageError(MIXED_STYLES)
         if self.done():
             raise invalid_state(FINISHED)
-        if self._half_closed:
+        if self._has_all_requests:
             raise invalid_state(HALF_CLOSED)
         payload = self._exchange.method._serialize(request)
         if payload is None:
             self._exchange.abort(UNSERIALIZABLE)
+        if not self._exchange.opened:  # as in grpcio, a cancellation here does not cancel the call
+            await self._exchange.wait(lambda: self._exchange.opened)
         await self._send(lambda stream: stream.send_message(payload))
         self._raise_for_status()
 
     async def done_writing(self) -> None:
         if not self._writable:
             raise UsageError(MIXED_STYLES)
-        if not (self.done() or self._half_closed):
-            self._half_closed = True
+        if not (self.done() or self._has_all_requests):
+            self._has_all_requests = self._exchange.half_closed = True
             await self._send(lambda stream: stream.end())
 
     async def _send(self, send: Callable[[client.ClientStream[Any, Any]], Any]) -> None:

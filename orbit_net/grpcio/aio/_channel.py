@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 from grpclib.const import Cardinality
 
-from orbit_net._base.aio.backend import current_backend, loop_caller
+from orbit_net._base.aio.backend import any_loop_runs, current_backend, loop_caller
+from orbit_net._base.aio.closing import Caller, run_close
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._rpc.client.betterproto_compat import CallMaker
 from orbit_net.client import Connectivity
@@ -24,7 +25,14 @@ from orbit_net.grpcio._options import channel_factory
 from orbit_net.grpcio._types import ChannelConnectivity
 from orbit_net.grpcio.aio import _base_channel as base
 from orbit_net.grpcio.aio import _interceptor
-from orbit_net.grpcio.aio._call import AioExchange, StreamStreamCall, StreamUnaryCall, UnaryStreamCall, UnaryUnaryCall
+from orbit_net.grpcio.aio._call import (
+    AioExchange,
+    StreamStreamCall,
+    StreamUnaryCall,
+    UnaryStreamCall,
+    UnaryUnaryCall,
+    own_call,
+)
 from orbit_net.grpcio.aio._metadata import Metadata
 from orbit_net.grpcio.aio._tasks import Background
 
@@ -34,7 +42,7 @@ if TYPE_CHECKING:
     from orbit_net import client
     from orbit_net._base.aio.backend import EventLoop
     from orbit_net.grpcio._types import CallCredentials, ChannelCredentials, Compression
-    from orbit_net.grpcio.aio._interceptor import ClientCallDetails, ClientInterceptor, InterceptedCall
+    from orbit_net.grpcio.aio._interceptor import ClientCallDetails, ClientInterceptor, InterceptedCall, _Chain
     from orbit_net.grpcio.aio._typing import (
         ChannelArgumentType,
         DeserializingFunction,
@@ -198,7 +206,7 @@ class Channel(base.Channel, CallMaker):
         self._secure = native.secure if security is None else security.tls is not None
         self._backend: EventLoop | None = None
         self._schedule: Callable[..., object] | None = None
-        self._calls: set[AioExchange | InterceptedCall] = set()
+        self._calls: set[AioExchange | _Chain] = set()
         self._idle = Signal()
         self._connecting: Background | None = None
         self._closing = self._closed = False
@@ -229,6 +237,11 @@ class Channel(base.Channel, CallMaker):
             Context().run(self._native.open_nowait)  # its tasks must not keep the first call's context variables
         return self._native
 
+    def _bind(self) -> None:
+        """Bind the channel to the running event loop, if there is one, so that a finalizer can reach that loop."""
+        if any_loop_runs():
+            self._open()
+
     def _call_soon(self, function: Callable[[], object]) -> None:
         """Schedule ``function()`` on the channel's event loop, if it has one. Thread-safe."""
         if self._schedule is not None:
@@ -248,7 +261,7 @@ class Channel(base.Channel, CallMaker):
             check_connectivity_state=lambda connect: self.get_state(connect).value[0],
         )
 
-    def _forget(self, call: AioExchange | InterceptedCall) -> None:
+    def _forget(self, call: AioExchange | _Chain) -> None:
         self._calls.discard(call)
         if self._closing:
             self._idle.set()
@@ -346,6 +359,11 @@ class Channel(base.Channel, CallMaker):
         if self._runs_elsewhere():  # that loop may be blocked until this returns
             self._call_soon(partial(Background, partial(self.close, grace)))
             return
+        call = own_call.get()
+        caller = Caller(lambda: call in self._calls, is_direct=False) if grace and call in self._calls else None
+        await run_close(partial(self._close, grace), caller)
+
+    async def _close(self, grace: float | None) -> None:
         try:
             if grace:
                 with anyio.move_on_after(grace):

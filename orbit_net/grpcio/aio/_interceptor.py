@@ -17,7 +17,7 @@ from orbit_net.grpcio._types import StatusCode
 from orbit_net.grpcio.aio import _base_call as base
 from orbit_net.grpcio.aio._base_call import public
 from orbit_net.grpcio.aio._base_server import ServerInterceptor as ServerInterceptor
-from orbit_net.grpcio.aio._call import FINISHED, HALF_CLOSED, MIXED_STYLES, Responses
+from orbit_net.grpcio.aio._call import FINISHED, HALF_CLOSED, MIXED_STYLES, Call, Droppable, Responses, own_call
 from orbit_net.grpcio.aio._call import StreamStreamCall as StreamStreamCall
 from orbit_net.grpcio.aio._call import StreamUnaryCall as StreamUnaryCall
 from orbit_net.grpcio.aio._call import UnaryStreamCall as UnaryStreamCall
@@ -107,38 +107,45 @@ class StreamStreamClientInterceptor(ClientInterceptor):
         """Return the call that ``await continuation(...)`` gives, or an async iterator of responses."""
 
 
-class InterceptedCall(base.Call):
-    """A call whose interceptors run in a task. Once they have returned a call, it delegates to that one.
+class _Chain:
+    """Runs the interceptors of one call in a task.
 
-    Args:
-        interceptors: The bound ``intercept_*`` methods, outermost first.
-        invoke: Starts the real call from details and a request.
-        channel: Tracks this call while its interceptors run.
+    It does not refer to the application's call object, so that dropping that object is noticed.
+
+    Attributes:
+        call: What the interceptors have returned.
+        error: What they have raised instead, or the cancellation.
+        callbacks: Called once there is either.
     """
 
     def __init__(
         self,
         interceptors: Sequence[Callable[..., Awaitable[Any]]],
-        invoke: Callable[[ClientCallDetails, Any], base.Call],
+        invoke: Callable[[ClientCallDetails, Any], Call],
         channel: Any,
         details: ClientCallDetails,
         request: Any,
+        *,
+        streams_responses: bool,
     ) -> None:
         self._interceptors = interceptors
         self._invoke = invoke
-        self._channel = channel
-        self._deadline = None if details.timeout is None else monotonic() + details.timeout
-        self._call: Any = None
-        self._error: BaseException | None = None
-        self._started: list[base.Call] = []
-        self._callbacks: list[DoneCallbackType] = []
+        self._streams_responses = streams_responses
+        self._started: list[Call] = []
+        self._lingers = False
         self._changed = Signal()
+        self.channel = channel
+        self.call: Any = None
+        self.error: BaseException | None = None
+        self.callbacks: list[Callable[[], object]] = []
+        channel._bind()
         channel._calls.add(self)
-        self._task = Background(partial(self._run, details, request))
+        self.task = Background(partial(self._run, details, request))
 
     async def _run(self, details: ClientCallDetails, request: Any) -> None:
+        own_call.set(self)
         try:
-            if self._error is None:
+            if self.error is None:
                 self._settle(await self._proceed(0, details, request), None)
         except Exception as error:  # noqa: BLE001 - raised where the call is awaited
             self._settle(None, error)
@@ -152,107 +159,157 @@ class InterceptedCall(base.Call):
         if index < len(self._interceptors):
             result = await self._interceptors[index](partial(self._proceed, index + 1), details, request)
             return result if isinstance(result, base.Call) else self._as_call(result)
-        if self._error is not None:  # an interceptor has suppressed the cancellation
+        if self.error is not None:  # an interceptor has suppressed the cancellation
             raise cancelled_error()
         call = self._invoke(details, request)
         self._started = [*(earlier for earlier in self._started if not earlier.done()), call]
+        if self._lingers:
+            call._exchange.linger()
         return call
 
-    def _as_call(self, result: Any) -> base.Call:
+    def _as_call(self, result: Any) -> Any:
         """Wrap what an interceptor returned instead of a call."""
-        raise NotImplementedError
+        if not self._streams_responses:
+            return UnaryUnaryCallResponse(result)
+        # An interceptor's generator may start the call late, or never.
+        return _IteratorCall(result, lambda: self._started[-1] if self._started else UnaryUnaryCallResponse(None))
 
     def _settle(self, call: base.Call | None, error: BaseException | None) -> None:
-        if self._settled:
+        if self.settled:
             return
-        self._call, self._error = call, error
-        self._channel._forget(self)
+        self.call, self.error = call, error
+        self.channel._forget(self)
         self._changed.set()
         if call is None:
             for started in self._started:
                 started.cancel()
-        callbacks, self._callbacks = self._callbacks, []
-        run_callbacks([partial(self.add_done_callback, callback) for callback in callbacks])
+        callbacks, self.callbacks = self.callbacks, []
+        run_callbacks(callbacks)
 
     @property
-    def _settled(self) -> bool:
-        return self._call is not None or self._error is not None
+    def settled(self) -> bool:
+        return self.call is not None or self.error is not None
 
     async def _wait(self) -> None:
-        self._task.start()
-        while not self._settled:
-            self._channel._open()  # binds the channel to this loop, where cancel() must wake the waiter
+        self.task.start()
+        while not self.settled:
+            self.channel._open()  # binds the channel to this loop, where cancel() must wake the waiter
             await self._changed.wait()
 
-    async def _result(self) -> Any:
+    async def result(self) -> Any:
         """Return the interceptors' call, or raise their error. Cancelling the waiting task cancels this call."""
         try:
             await self._wait()
         except BaseException:
             self.cancel()
             raise
-        if self._error is not None:
-            raise self._error
-        return self._call
+        if self.error is not None:
+            raise self.error
+        return self.call
 
-    async def _query(self, name: str, if_cancelled: Any) -> Any:
+    async def query(self, name: str, if_cancelled: Any) -> Any:
         await self._wait()
-        if self._error is None:
-            return await getattr(self._call, name)()
-        if isinstance(self._error, AioRpcError):
-            return getattr(self._error, name)()
-        if isinstance(self._error, Exception):
-            raise self._error
+        if self.error is None:
+            return await getattr(self.call, name)()
+        if isinstance(self.error, AioRpcError):
+            return getattr(self.error, name)()
+        if isinstance(self.error, Exception):
+            raise self.error
         return if_cancelled
 
     def cancel(self) -> bool:
-        if self._settled:
-            return self._error is None and bool(self._call.cancel())
-        if self._channel._runs_elsewhere():
-            self._channel._call_soon(self.cancel)
+        if self.settled:
+            return self.error is None and bool(self.call.cancel())
+        if self.channel._runs_elsewhere():
+            self.channel._call_soon(self.cancel)
         else:
             self._settle(None, cancelled_error())
-            self._task.cancel()
+            self.task.cancel()
         return True
 
+    def done(self) -> bool:
+        return self.error is not None or (self.call is not None and bool(self.call.done()))
+
+    def on_done(self, callback: Callable[[], object]) -> None:
+        if not self.settled:
+            self.callbacks.append(partial(self.on_done, callback))
+        elif self.done():
+            callback()
+        else:
+            self.call.add_done_callback(lambda _: callback())
+
+    def abandon(self) -> None:
+        """Cancel the interceptors and every call that they have started."""
+        for started in self._started:
+            started.cancel()
+        self.cancel()
+
+    def linger(self) -> None:
+        """Let the calls that the interceptors start deliver their requests; see :meth:`AioExchange.linger`."""
+        self._lingers = True
+        for started in self._started:
+            started._exchange.linger()
+
+
+class InterceptedCall(base.Call):
+    """A call whose interceptors run in a task. Once they have returned a call, it delegates to that one.
+
+    Args:
+        interceptors: The bound ``intercept_*`` methods, outermost first.
+        invoke: Starts the real call from details and a request.
+        channel: Tracks this call while its interceptors run.
+    """
+
+    _streams_responses = False
+
+    def __init__(
+        self,
+        interceptors: Sequence[Callable[..., Awaitable[Any]]],
+        invoke: Callable[[ClientCallDetails, Any], Call],
+        channel: Any,
+        details: ClientCallDetails,
+        request: Any,
+    ) -> None:
+        self._deadline = None if details.timeout is None else monotonic() + details.timeout
+        self._chain = _Chain(interceptors, invoke, channel, details, request, streams_responses=self._streams_responses)
+
+    def cancel(self) -> bool:
+        return self._chain.cancel()
+
     def cancelled(self) -> bool:
-        if isinstance(self._error, AioRpcError):
-            return self._error.code() is StatusCode.CANCELLED
-        if self._error is not None:
-            return not isinstance(self._error, Exception)
-        return self._call is not None and bool(self._call.cancelled())
+        call, error = self._chain.call, self._chain.error
+        if isinstance(error, AioRpcError):
+            return error.code() is StatusCode.CANCELLED
+        if error is not None:
+            return not isinstance(error, Exception)
+        return call is not None and bool(call.cancelled())
 
     def done(self) -> bool:
-        return self._error is not None or (self._call is not None and bool(self._call.done()))
+        return self._chain.done()
 
     def time_remaining(self) -> float | None:
         return None if self._deadline is None else max(self._deadline - monotonic(), 0)
 
     def add_done_callback(self, callback: DoneCallbackType) -> None:
-        if not self._settled:
-            self._callbacks.append(callback)
-        elif self.done():
-            callback(self)
-        else:
-            self._call.add_done_callback(lambda _: callback(self))
+        self._chain.on_done(partial(callback, self))
 
     async def initial_metadata(self) -> Any:
-        return await self._query("initial_metadata", None)
+        return await self._chain.query("initial_metadata", None)
 
     async def trailing_metadata(self) -> Any:
-        return await self._query("trailing_metadata", None)
+        return await self._chain.query("trailing_metadata", None)
 
     async def code(self) -> Any:
-        return await self._query("code", CANCELLED.code)
+        return await self._chain.query("code", CANCELLED.code)
 
     async def details(self) -> Any:
-        return await self._query("details", CANCELLED.details)
+        return await self._chain.query("details", CANCELLED.details)
 
     async def debug_error_string(self) -> Any:
-        return await self._query("debug_error_string", "")
+        return await self._chain.query("debug_error_string", "")
 
     async def wait_for_connection(self) -> None:
-        await (await self._result()).wait_for_connection()
+        await (await self._chain.result()).wait_for_connection()
 
 
 class UnaryUnaryCallResponse(base.UnaryUnaryCall[Any, Any]):
@@ -314,77 +371,89 @@ base.StreamStreamCall.register(_IteratorCall)
 
 
 class _UnaryResponse(InterceptedCall):
-    def _as_call(self, result: Any) -> base.Call:
-        return UnaryUnaryCallResponse(result)
-
     def __await__(self) -> Generator[Any, None, Any]:
-        call = yield from self._result().__await__()
+        call = yield from self._chain.result().__await__()
         return (yield from call.__await__())
 
 
-class _StreamResponse(InterceptedCall):
+class _StreamingCall(InterceptedCall, Droppable):
+    def _when_dropped(self, *, delivers: bool) -> None:
+        chain: _Chain | None = getattr(self, "_chain", None)  # unset if the constructor has raised
+        if chain is not None and (self._streams_responses or not delivers):
+            chain.channel._call_soon(chain.linger if delivers else chain.abandon)
+
+
+class _StreamResponse(_StreamingCall):
+    _streams_responses = True
     _responses: AsyncIterator[Any] | None = None
     _iterator_closed = False
-
-    def _as_call(self, result: Any) -> Any:
-        # An interceptor's generator may start the call late, or never.
-        return _IteratorCall(result, lambda: self._started[-1] if self._started else UnaryUnaryCallResponse(None))
 
     def __aiter__(self) -> AsyncIterator[Any]:
         return Responses(self, self.read)
 
     async def read(self) -> Any:
+        self._was_read = True
         if self._responses is None:
-            self._responses = aiter(await self._result())
+            self._responses = aiter(await self._chain.result())
         response = await anext(self._responses, EOF)
         if response is EOF and self.cancelled():  # a generator that has raised once is exhausted
             raise cancelled_error()
         return response
 
 
-class _StreamRequest(InterceptedCall):
+class _Writes:
+    """The request that the application has written and the interceptors have not taken, if there is one."""
+
+    def __init__(self) -> None:
+        self.pending: deque[Any] = deque()
+        self.ended = False
+        self.moved = Signal()
+
+    async def requests(self) -> AsyncIterator[Any]:
+        while self.pending or not self.ended:
+            if self.pending:
+                self.moved.set()
+                yield self.pending.popleft()
+            else:
+                await self.moved.wait()
+
+
+class _StreamRequest(_StreamingCall):
     """Interceptors always get an iterator of requests. Without one from the application, it yields what is written."""
 
     def __init__(self, interceptors: Any, invoke: Any, channel: Any, details: ClientCallDetails, request: Any) -> None:
-        self._written: deque[Any] | None = deque() if request is None else None
-        self._half_closed = False
-        self._moved = moved = Signal()
-        super().__init__(interceptors, invoke, channel, details, self._requests() if request is None else request)
-        self.add_done_callback(lambda _: moved.set())
-
-    async def _requests(self) -> AsyncIterator[Any]:
-        written = self._written
-        while written or not self._half_closed:
-            if written:
-                self._moved.set()
-                yield written.popleft()
-            else:
-                await self._moved.wait()
+        writes = self._writes = _Writes() if request is None else None
+        self._has_all_requests = writes is None
+        super().__init__(interceptors, invoke, channel, details, request if writes is None else writes.requests())
+        if writes is not None:
+            self._chain.on_done(writes.moved.set)
 
     def _check_open(self) -> None:
-        if isinstance(self._error, Exception) and not isinstance(self._error, AioRpcError):
-            raise self._error
+        error = self._chain.error
+        if isinstance(error, Exception) and not isinstance(error, AioRpcError):
+            raise error
         if self.done():
             raise invalid_state(FINISHED)
 
     async def write(self, request: Any) -> None:
-        if self._written is None:
+        writes = self._writes
+        if writes is None:
             raise UsageError(MIXED_STYLES)
         self._check_open()
-        if self._half_closed:
+        if writes.ended:
             raise invalid_state(HALF_CLOSED)
-        self._task.start()
-        while self._written:
-            await self._moved.wait()
+        self._chain.task.start()
+        while writes.pending:
+            await writes.moved.wait()
             self._check_open()
-        self._written.append(request)
-        self._moved.set()
+        writes.pending.append(request)
+        writes.moved.set()
 
     async def done_writing(self) -> None:
-        if self._written is None:
+        if self._writes is None:
             raise UsageError(MIXED_STYLES)
-        self._half_closed = True
-        self._moved.set()
+        self._has_all_requests = self._writes.ended = True
+        self._writes.moved.set()
 
 
 @public
