@@ -50,15 +50,13 @@ def _shape(method: Method, names: Names) -> tuple[str, str]:
     if method.kind == "unary_unary":
         return f"request: {request}", reply
     iterator = names.use("collections.abc", "AsyncIterator")
-    match method.kind:
-        case "unary_stream":
-            return f"request: {request}", f"{iterator}[{reply}]"
-        case "stream_unary":
-            return f"requests: {iterator}[{request}]", reply
-        case _:
-            # Either a coroutine function that works on the stream, or an async generator of replies, overrides it.
-            stream, awaitable = names.use(_SERVER, "ServerStream"), names.use("collections.abc", "Awaitable")
-            return f"stream: {stream}[{request}, {reply}]", f"{awaitable}[None] | {iterator}[{reply}]"
+    if method.kind == "stream_unary":
+        return f"requests: {iterator}[{request}]", reply
+    # Either a coroutine function that sends on the stream, or an async generator of replies, overrides it.
+    replies = f"{names.use('collections.abc', 'Awaitable')}[None] | {iterator}[{reply}]"
+    if method.kind == "unary_stream":
+        return f"request: {request}", replies
+    return f"stream: {names.use(_SERVER, 'ServerStream')}[{request}, {reply}]", replies
 
 
 def _mapping(service: Service, names: Names) -> str:

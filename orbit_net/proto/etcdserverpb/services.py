@@ -597,7 +597,7 @@ class MaintenanceBase(Service):
         """Gives room on the disk back."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /etcdserverpb.Maintenance/Defragment is not implemented")
 
-    def snapshot(self, request: SnapshotRequest) -> AsyncIterator[SnapshotResponse]:
+    def snapshot(self, request: SnapshotRequest) -> Awaitable[None] | AsyncIterator[SnapshotResponse]:
         """Sends all that the member holds."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /etcdserverpb.Maintenance/Snapshot is not implemented")
 

@@ -147,7 +147,7 @@ class HealthServiceBase(Service):
         """Tells the state of a service once; a service that is not registered gives NOT_FOUND."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.shared.HealthService/Check is not implemented")
 
-    def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
+    def watch(self, request: HealthCheckRequest) -> Awaitable[None] | AsyncIterator[HealthCheckResponse]:
         """Tells the state of a service now and after each change, until the caller leaves; a service that is not
         registered gives SERVICE_UNKNOWN, and its state once it is registered.
         """

@@ -57,7 +57,7 @@ class GreeterBase(Service):
         """Returns a greeting."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /greeter.Greeter/Say is not implemented")
 
-    def repeat(self, request: Hello) -> AsyncIterator[Reply]:
+    def repeat(self, request: Hello) -> Awaitable[None] | AsyncIterator[Reply]:
         """Streams several greetings."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /greeter.Greeter/Repeat is not implemented")
 

@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from typing import Unpack
 
 from grpclib.const import Cardinality, Handler, Status
@@ -53,7 +53,7 @@ class HealthBase(Service):
         """Tells the states of all services once (gRFC A90); RESOURCE_EXHAUSTED when they are too many to tell."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /grpc.health.v1.Health/List is not implemented")
 
-    def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
+    def watch(self, request: HealthCheckRequest) -> Awaitable[None] | AsyncIterator[HealthCheckResponse]:
         """Tells the state of a service now and after each change, until the caller leaves; a service that is not
         registered gives SERVICE_UNKNOWN, and its state once it is registered.
         """

@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from typing import Unpack
 
 from grpclib.const import Cardinality, Handler, Status
@@ -62,7 +62,7 @@ class LibraryBase(Service):
         """Removes a book, or fails with NOT_FOUND."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /library.v1.Library/RemoveBook is not implemented")
 
-    def watch_books(self, request: Filter) -> AsyncIterator[Book]:
+    def watch_books(self, request: Filter) -> Awaitable[None] | AsyncIterator[Book]:
         """Streams the books in the catalog, and then each new one."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /library.v1.Library/WatchBooks is not implemented")
 

@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from typing import Unpack
 
 from grpclib.const import Cardinality, Handler, Status
@@ -38,7 +38,7 @@ class OpenRcaServiceStub(Stub):
 class OpenRcaServiceBase(Service):
     """Tells how busy a server is without waiting for calls (gRFC A51, "Out-of-Band")."""
 
-    def stream_core_metrics(self, request: OrcaLoadReportRequest) -> AsyncIterator[OrcaLoadReport]:
+    def stream_core_metrics(self, request: OrcaLoadReportRequest) -> Awaitable[None] | AsyncIterator[OrcaLoadReport]:
         """Sends a report at once and then one in each interval, until the client has enough."""
         raise GRPCError(
             Status.UNIMPLEMENTED, "Method /xds.service.orca.v3.OpenRcaService/StreamCoreMetrics is not implemented"
