@@ -21,6 +21,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from orbit_net._rpc.http2.deframer import CompressedMessage, pack_prefix
+from orbit_net._rpc.http2.events import StreamFailed
 from orbit_net._rpc.http2.frame_reader import FrameReader
 from orbit_net._rpc.http2.frames import (
     DEFAULT_WINDOW,
@@ -129,16 +130,15 @@ class H2Connection:
         return [] if self.failure is not None else self._goaways.fail(error)
 
     def break_streams(self, streams: Iterable[H2Stream], error_code: int, reason: str, status: Status) -> list[Event]:
-        """Reset streams for a peer's error, such as a stall, and return the events.
+        """Reset open streams that have stalled, and return the events.
 
-        The connection fails if this exceeds the limit on resets.
+        This does not count toward the limit on resets: slow readers must not cost the others their connection.
         """
-        events = self._receiver.events = []
-        try:
-            for stream in streams:
-                self._receiver.break_stream(stream, error_code, reason, status=status)
-        except RemoteProtocolError as error:
-            events += self.fail(error)
+        events: list[Event] = []
+        for stream in streams:
+            if not stream.deaf:
+                events.append(StreamFailed(stream.id, status, reason, reset=True))
+            self.reset_stream(stream.id, error_code)
         return events
 
     def receive_eof(self) -> list[Event]:

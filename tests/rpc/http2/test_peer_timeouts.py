@@ -200,9 +200,10 @@ def test_stall_timeout_restarts_when_a_flushed_stream_blocks_again():
     assert len(timeouts.check(225.0)) == 1
 
 
-def test_stall_resets_count_toward_the_reset_limit():
-    _, timeouts = blocked(8, connection=H2Connection(client=False, limits=FloodLimits(resets=5)))
+def test_stall_resets_do_not_count_toward_the_reset_limit():
+    connection = H2Connection(client=False, limits=FloodLimits(resets=5))
+    _, timeouts = blocked(8, connection=connection)
     timeouts.check(0.0)
     events = timeouts.check(60.0)
     assert sorted(event.stream_id for event in events if isinstance(event, StreamFailed)) == list(range(1, 17, 2))
-    assert re.search(r" 5 streams.*FloodLimits\.resets", failure_of(events))
+    assert connection.failure is None
