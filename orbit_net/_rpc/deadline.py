@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
+    from collections.abc import Callable, Coroutine, Generator, Iterator
 
 
 inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_deadline", default=None)
@@ -37,18 +37,18 @@ def in_steps(
     begin: Callable[[], object],
     end: Callable[[], object],
     run: Callable[[Any, Any], Any] = operator.call,
-) -> Awaitable[None]:
+) -> Steps:
     """Await ``work``, calling ``begin()`` before and ``end()`` after each step (from one suspension to the next).
 
     ``run(step, argument)`` executes a step, for example in another context.
     """
-    return _Steps(work, begin, end, run)
+    return Steps(work, begin, end, run)
 
 
-class _Steps:
+class Steps:
     """The awaitable of :func:`in_steps`. It is not a generator, which would hide ``work`` from task stack dumps."""
 
-    __slots__ = ("_begin", "_end", "_run", "_work")
+    __slots__ = ("_begin", "_end", "_run", "work")
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class _Steps:
         end: Callable[[], object],
         run: Callable[[Any, Any], Any],
     ) -> None:
-        self._work = work
+        self.work: Any = work
         self._begin = begin
         self._end = end
         self._run = run
@@ -69,7 +69,7 @@ class _Steps:
         """Resume the coroutine for one step."""
         self._begin()
         try:
-            return self._run(self._work.send, value)
+            return self._run(self.work.send, value)
         finally:
             del value  # trio sends exceptions too, which would form a reference cycle with this frame
             self._end()
@@ -87,7 +87,7 @@ class _Steps:
 
     def _throw(self, error: tuple[Any, ...]) -> Any:
         try:
-            return self._work.throw(*error)
+            return self.work.throw(*error)
         finally:
             del error
 
@@ -99,4 +99,4 @@ class _Steps:
 
     def __getattr__(self, name: str) -> Any:
         """Return the coroutine's ``cr_frame``, ``cr_await`` and the like, which debuggers follow."""
-        return getattr(self._work, name)
+        return getattr(self.work, name)

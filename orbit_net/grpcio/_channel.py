@@ -21,10 +21,10 @@ from grpclib.const import Cardinality
 
 from orbit_net import sync
 from orbit_net._base.fork import reset_in_child
+from orbit_net._base.on_drop import Disarmed, OnDrop
 from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.loop_bound import LoopBound
 from orbit_net._rpc.sync.loops import current_threads
-from orbit_net._rpc.sync.on_drop import Disarmed, OnDrop
 from orbit_net._rpc.sync.operation import Operation
 from orbit_net._rpc.sync.request_queue import RequestThread
 from orbit_net.client import Connectivity

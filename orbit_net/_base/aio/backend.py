@@ -162,7 +162,17 @@ def is_default_interrupt_handler(handler: object) -> bool:
 class EventLoop:
     """One event loop, asyncio's or trio's, and its native primitives. See :func:`current_backend`."""
 
-    __slots__ = ("_loop", "_running", "call_at", "call_soon", "clock", "new_scope", "new_wakeup", "spawn")
+    __slots__ = (
+        "_loop",
+        "_running",
+        "asyncio_task",
+        "call_at",
+        "call_soon",
+        "clock",
+        "new_scope",
+        "new_wakeup",
+        "spawn",
+    )
 
     def __init__(self) -> None:
         loop = self._loop = running_loop()
@@ -171,6 +181,8 @@ class EventLoop:
             self._running = asyncio_module()._get_running_loop  # noqa: SLF001 - a C function; every call uses it
         else:
             self._running = partial(_token_or_none, trio_module().lowlevel.current_trio_token)
+        self.asyncio_task = partial(asyncio_module().current_task, loop) if _is_asyncio(loop) else None
+        """Returns the current task. None on trio."""
         self.clock = clock(loop)
         self.call_at: Callable[[float, Callable[[], object]], Any] | None = getattr(loop, "call_at", None)
         """Schedules a callback outside any task and returns a cancellable handle. None on trio."""

@@ -34,8 +34,14 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.containment")
 
 
+cancelled_once: Final[set[int]] = set()
+"""The IDs of the asyncio tasks whose handlers were cancelled, and are shielded from that scope for their cleanup."""
+
+
 def is_cancelled() -> bool:
     """Return whether an enclosing cancel scope is cancelled."""
+    if cancelled_once and anyio.get_current_task().id in cancelled_once:
+        return True
     return anyio.current_effective_deadline() == float("-inf")
 
 

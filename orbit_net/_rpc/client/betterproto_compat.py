@@ -132,4 +132,4 @@ class _Replies:
 
     def __del__(self) -> None:
         # betterproto has no context manager: after a break, dropping the iterator is the only signal to cancel.
-        self._call.close()
+        self._call._close_soon()  # noqa: SLF001

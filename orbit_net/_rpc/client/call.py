@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterable, Generator
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
 import anyio
@@ -17,6 +20,7 @@ from multidict import MultiDict
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fatal
 from orbit_net._base.observe.topics import observed
+from orbit_net._base.on_drop import OnDrop
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.interceptors import Interception
 from orbit_net._rpc.client.lifecycle import DELIVERED
@@ -29,16 +33,19 @@ from orbit_net._rpc.http2.compression import decompress
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata, decode_metadata
 from orbit_net._rpc.interceptor import Hooked
+from orbit_net._rpc.senders import Senders
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, RpcError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+    from contextvars import Context
     from types import TracebackType
 
     from grpclib.const import Cardinality
 
+    from orbit_net._base.aio.backend import EventLoop
     from orbit_net._rpc.client.call_context import CallContext
     from orbit_net._rpc.client.config.method_table import Method
     from orbit_net._rpc.client.grpclib_events import GrpclibEvents
@@ -60,6 +67,12 @@ _log = logging.getLogger("orbit_net.client")
 
 _GRACE: Final = 1.0
 """Seconds that a request iterator gets to close after its call has ended."""
+_BREAK_GRACE: Final = 0.1
+"""Seconds that the exit of a block waits for the status, after ``async for`` was left early."""
+_EXIT_GRACE: Final = 2.0
+"""The same after ``recv_message()``. Such a program often counts its responses, and the handler is about to end."""
+_DROP_GRACE: Final = 10.0
+"""Seconds that the server gets to process the complete request of a call that was dropped unread."""
 _BURST: Final = 64
 """Messages that a request iterator sends before it yields to the event loop."""
 _EXTRA_REPLY: Final = Failure(Status.UNIMPLEMENTED, "a unary response came with more than one message")
@@ -72,11 +85,15 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     Created by :meth:`Channel.request <orbit_net.client.Channel.request>` or a generated stub. Once the call has failed,
     every operation raises :class:`~orbit_net.errors.RpcError`. A normal exit from the block waits for the final status,
     and raises unless it is OK. Exiting with an exception, before the request has ended, or in the middle of a
-    server-streaming response cancels the call (RST_STREAM).
+    server-streaming response cancels the call (RST_STREAM). A bidirectional call that was read after its request had
+    ended is cancelled unless its status arrives within 2 s, or within 0.1 s after a ``break``. Dropping the last
+    reference is like an exit in the background, which waits for at most 10 s.
 
     One task may receive while others send. Cancelling an operation leaves the call usable, except while the channel's
     interceptors are running: that ends the call.
     """
+
+    __slots__ = ("_on_drop",)  # outside the instance's dict: see _close_when_dropped()
 
     # Class-level defaults: most calls never change these, and assigning them is a measurable cost.
     _requested = False
@@ -87,6 +104,11 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     _trailing: Metadata | None = None
     _sender: RequestSender | None = None
     _interception: Interception | None = None
+    _senders: Senders | None = None
+    _received_before_end = 0
+    _iterating = False  # ``async for`` has started, and the request has not ended since
+    _owned = False  # a block or an adapter will close it
+    _home: tuple[EventLoop, Context] | None = None  # set while it is closed when dropped
 
     def __init__(
         self,
@@ -224,7 +246,9 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if chain is None:
             await self.start_request()
         elif self._interception is None:
-            self._interception = Interception(self, call, self._context.timers)
+            # Hooks refer to the interceptors' view of the call, which must not keep a dropped call alive.
+            view = self._close_when_dropped() if self._server_streaming or not self._owned else self
+            self._interception = Interception(view, call, self._context.timers)
             await self._interception.run(chain)
         else:
             # The sending and the receiving task both tried to open the call. The first one runs the interceptors.
@@ -242,6 +266,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if self._hooks.sees_metadata:
             call.set_fields(await self._hooks.built_in.dispatch_request(self.method, call.fields, call.deadline))
         self._requested = True
+        if (self._server_streaming or not self._owned) and self._home is None:
+            self._close_when_dropped()
         call.start(more=more)
         if call.stream is None:
             await call.connected()
@@ -249,8 +275,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     async def send_message(self, message: Request, *, end: bool = False, compress: bool = True) -> None:
         """Send one request message.
 
-        Returns once the message is queued, and applies backpressure while the call's queue is above the high-water
-        mark. If the server has already ended the call with OK, the message is dropped.
+        Waits while the call has more than 64 KiB queued (backpressure), and then queues the message. If it is
+        cancelled, the message was not sent. If the server has already ended the call with OK, the message is dropped.
 
         Args:
             message: The message to send.
@@ -277,14 +303,27 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             if self._sent:
                 raise LocalProtocolError("a unary request has one message, and it was already sent")
             end = True
-        replay = call.replay
-        if replay.ended:
-            raise LocalProtocolError("cannot send on the call: the request was already ended")
+        stream = call.stream
+        if self._senders is not None and self._senders.blocked:
+            async with self._senders.turn():
+                await self._room()
+                await self._send_slowly(message, data, end=end, compress=compress)
+        elif stream is None or stream.failure is not None or stream.ended or self._hooks.sees_messages:
+            await self._send_slowly(message, data, end=end, compress=compress)
+        elif call.replay.ended:
+            raise _already_ended()
+        else:
+            self._queue(stream, self._encode(message, compress=compress) if data is None else data, end=end)
+
+    async def _send_slowly(self, message: Request, data: bytes | None, *, end: bool, compress: bool) -> None:
+        """Send a message that hooks must see, or that needs a new attempt. ``data`` is its encoding, if known."""
+        if self._call.replay.ended:
+            raise _already_ended()
         if data is None:
             if self._hooks.sees_messages:
                 message = await self._hooks.sent(message)
             data = self._encode(message, compress=compress)
-        stream = call.stream
+        stream = self._call.stream
         # The attempt may have failed since the last message, and be retried. It may also have ended with OK before the
         # request did, which is not an error (gRPC over HTTP/2, "Responses").
         if stream is None or stream.failure is not None or stream.ended:
@@ -292,12 +331,40 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             if stream is None:
                 await anyio.lowlevel.checkpoint()  # so that a send loop cannot starve other tasks
                 return
-        # Record before waiting: cancelling the wait does not unsend the message, and a retry must replay it.
+        self._queue(stream, data, end=end)
+
+    def _queue(self, stream: AttemptStream, data: bytes, *, end: bool) -> None:
         self._sent += 1
+        replay = self._call.replay
         if end or not replay.committed:
             replay.record(data, end=end)
-        if not stream.send(data, end=end):
-            await stream.room()
+        has_room = stream.send(data, end=end)
+        if end:
+            if self._client_streaming:
+                self._note_end()
+        elif not has_room:
+            self._senders = self._senders or Senders()
+            self._senders.full = True
+
+    def _note_end(self) -> None:
+        self._received_before_end, self._iterating = self._received, False
+
+    def _note_read(self) -> None:
+        """Count a message that was fetched earlier as read now."""
+        self._received_before_end = -1
+
+    async def _room(self) -> None:
+        """In a sender's turn: wait until the stream's queue has room, or the attempt has ended."""
+        assert self._senders is not None
+        if self._senders.full and self._call.stream is not None:
+            await self._call.stream.room()
+        self._senders.full = False
+
+    async def _wait_for_room(self) -> None:
+        """Wait until the next message could be queued."""
+        if self._senders is not None and self._senders.blocked:
+            async with self._senders.turn():
+                await self._room()
 
     def send_nowait(self, message: Request) -> bool:
         """Send the headers and the only request message of a call synchronously, if that is possible without waiting.
@@ -312,6 +379,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             call.observe(observed.calls, context)
         data = self._encode(message, compress=True)
         self._requested = True
+        if self._server_streaming or not self._owned:
+            self._close_when_dropped()
         call.start(more=True)
         if call.stream is None:
             return False
@@ -346,12 +415,20 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if not self._requested:
             await self.send_request(end=True)
             return
+        if self._senders is not None and self._senders.waiting:
+            async with self._senders.turn():  # after the messages that are waiting
+                await self._end()
+        else:
+            await self._end()
+
+    async def _end(self) -> None:
         if self._call.replay.ended:
-            raise LocalProtocolError("cannot send on the call: the request was already ended")
+            raise _already_ended()
         stream = self._call.stream
         if stream is None or stream.failure is not None or stream.ended:
             stream = await self._stream_to_send()
         self._call.replay.record_end()
+        self._note_end()
         if stream is not None:
             stream.send_end()
 
@@ -474,6 +551,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             stream.watch(waiter)
 
     def __aiter__(self) -> Self:
+        self._iterating = True
         return self
 
     async def __anext__(self) -> Reply:
@@ -597,6 +675,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         return self._call.abort(error)
 
     async def __aenter__(self) -> Self:
+        self._owned = True
         return self
 
     async def __aexit__(
@@ -618,8 +697,14 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     async def _await_status(self) -> None:
         """Wait for the status if it is due. A response stream that is exited early is cancelled instead."""
         stream = self._call.stream
-        if self._call.replay.ended and (self._client_streaming or not self._server_streaming):
+        if self._call.replay.ended and not self._server_streaming:
             await self._recv_status()
+        elif self._call.replay.ended and self._client_streaming:
+            # Without a read since the end of the request, the application wants only the status. Otherwise it has
+            # stopped reading, either at the last message or in the middle of a response that may never end.
+            unread = self._received == self._received_before_end
+            with anyio.move_on_after(None if unread else _BREAK_GRACE if self._iterating else _EXIT_GRACE):
+                await self._recv_status()
         elif stream is not None and not stream.inbox and (stream.ended or stream.failure is not None):
             await self.recv_trailing_metadata()
 
@@ -629,8 +714,54 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if self._received > 1 and not self._server_streaming:
             raise self._call.error(_EXTRA_REPLY)
 
+    async def aclose(self) -> None:
+        """Cancel the call if it is still open, like :meth:`close`. Does not wait."""
+        self.close()
+
+    def _close_when_dropped(self) -> ClientStream[Request, Reply]:
+        """Add a finalizer, and return its twin of this object: one with the same state, which is not counted as a user.
+
+        A ``__del__`` would run for closed calls too, and lose the exception of a signal handler that interrupts it.
+        """
+        twin: ClientStream[Request, Reply] = object.__new__(ClientStream)
+        twin.__dict__ = self.__dict__
+        self._home = current_backend(), copy_context()
+        self._on_drop = OnDrop(partial(twin._hand_over, twin._exit_unattended))
+        return twin
+
+    def _close_soon(self) -> None:
+        """Have the call's event loop close it. For finalizers, which may interrupt any code in any thread."""
+        self._hand_over(self.aclose)
+
+    def _hand_over(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if (home := self._home) is not None:
+            loop, context = home
+            with suppress(RuntimeError):  # the loop has closed, and the connection with it
+                loop.call_soon(context.copy().run, self._start_closing, task)
+
+    def _start_closing(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if self._home is not None:
+            try:
+                self._context.spawn(task)
+            except RuntimeError:  # the channel has closed
+                with suppress(RuntimeError):  # on asyncio, anyio has no clock outside a task
+                    self.close()
+
+    async def _exit_unattended(self) -> None:
+        try:
+            with anyio.move_on_after(_DROP_GRACE), suppress(Exception):  # there is no caller to raise it to
+                if self._received == self._received_before_end or not self._server_streaming:
+                    await self._await_status()
+        finally:
+            self.close()
+
     def close(self) -> None:
         """Release the call immediately, cancelling it if it is still open. Does not wait. Idempotent."""
+        if self._home is not None:
+            self._home = None
+            if hasattr(self, "_on_drop"):
+                self._on_drop.disarm()
+                del self._on_drop
         # Both refer to this stream: drop them to avoid reference cycles.
         if self._sender is not None:
             self._sender.stop()
@@ -658,6 +789,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             "over" if call.state >= DELIVERED else "open" if call.stream else "waiting" if self._requested else "new"
         )
         return f"<ClientStream {self.method} {state}, {self._sent} sent, {self._received} received>"
+
+
+def _already_ended() -> LocalProtocolError:
+    return LocalProtocolError("cannot send on the call: the request was already ended")
 
 
 def _unpack(error: RpcError) -> Sequence[Any]:
@@ -744,7 +879,10 @@ class RequestSender:
         if not self._count % _BURST:
             # With a large send window the loop never blocks, and would starve the receiving task.
             await anyio.lowlevel.checkpoint()
-        return not (self._stopped or self._stream.answered) and await self._sent(self._stream.send_message(message))
+        if self._stopped or self._stream.answered or not await self._sent(self._stream.send_message(message)):
+            return False
+        await self._stream._wait_for_room()  # noqa: SLF001 - the iterator is paused until its next message has room
+        return True
 
     async def _sent(self, sending: Awaitable[None]) -> bool:
         """Return whether ``sending`` succeeded. A failure is left for the receiving side to raise."""

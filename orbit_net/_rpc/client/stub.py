@@ -168,17 +168,15 @@ class ResponseStream(CallInfo, Generic[Reply]):
     :meth:`aclose`, which cancels the call immediately. Raises :class:`~orbit_net.errors.RpcError` if the call fails.
     """
 
-    __slots__ = ("_begun", "_request", "_sent")
+    __slots__ = ("_request", "_sent")
 
     def __init__(self, call: ClientStream[Any, Reply], request: Any) -> None:
         super().__init__(call)
         self._request = request
-        self._begun = False
         self._sent = False
 
     async def _send(self) -> None:
         """Send the request. May be repeated if it was cancelled before the message was queued."""
-        self._begun = True
         try:
             await self._call.send_message(self._request, end=True)
         finally:
@@ -220,9 +218,7 @@ class ResponseStream(CallInfo, Generic[Reply]):
         self._call.close()
 
     def __del__(self) -> None:
-        # If iteration never started, nothing was sent and there is no end to report.
-        if self._begun:
-            self._call.close()
+        self._call._close_soon()  # noqa: SLF001
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._call!r}>"
@@ -241,7 +237,6 @@ class BidiResponseStream(ResponseStream[Reply]):
         super().__init__(call, requests)
 
     async def _send(self) -> None:
-        self._begun = True
         try:
             await self._call.send_request()
         except BaseException:

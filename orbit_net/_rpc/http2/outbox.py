@@ -48,7 +48,6 @@ class Outbox:
         "drained",
         "finished",
         "grants",
-        "high_water",
         "low_water",
         "max_frame_size",
         "window",
@@ -66,15 +65,9 @@ class Outbox:
         self.drained: list[H2Stream] = []
         self.finished: list[H2Stream] = []
         self.grants = 0
-        self.high_water = settings.connection_high_water
         self.low_water = settings.send_high_water // 2
         self.max_frame_size = DEFAULT_MAX_FRAME_SIZE
         self.window = DEFAULT_WINDOW
-
-    @property
-    def crowded(self) -> bool:
-        """Whether the data queued on all streams has reached the high-water mark."""
-        return self.data_size >= self.high_water
 
     @property
     def pending(self) -> bool:

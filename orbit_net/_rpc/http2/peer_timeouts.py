@@ -115,11 +115,10 @@ class PeerTimeouts:
         self._stalled = {}
         found = []
         for stream in wire.streams.values():
-            queued = stream.out_size or stream.held
             # A client that requests large responses and never opens its windows would pin them in memory
             # (CVE-2019-9511, CVE-2019-9517). Only closed windows count here: the driver detects a peer that does not
             # read the socket.
-            if not queued or (stream.send_window > 0 and wire.outbox.window > 0):
+            if not stream.out_size or (stream.send_window > 0 and wire.outbox.window > 0):
                 continue
             # Connection-level updates are progress only if the stream's own window is open.
             mark = (stream.grants, wire.outbox.grants if stream.send_window > 0 else None)

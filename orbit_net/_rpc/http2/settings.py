@@ -46,7 +46,7 @@ class WireSettings:
         max_header_list: The largest received header list.
         max_message: The largest received message.
         send_high_water: Queued bytes per stream above which its sender waits.
-        connection_high_water: Queued response bytes per connection above which handlers wait (CVE-2019-9517).
+        connection_high_water: Queued bytes per connection from which ``Stream.crowded`` is true.
     """
 
     stream_window: int = 262_144

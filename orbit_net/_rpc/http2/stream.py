@@ -78,7 +78,6 @@ class H2Stream:
         deaf: Further input is discarded.
         wanted: A task waits for the next message.
         watched: A task waits for ``out`` to drain.
-        held: A message waits for capacity on the connection.
         content_left: The remainder of the peer's content-length, if it sent one.
         grants: The number of WINDOW_UPDATEs received.
         released: The application has finished with the stream, which is removed once it is closed.
@@ -96,7 +95,6 @@ class H2Stream:
         "deaf",
         "deframer",
         "grants",
-        "held",
         "id",
         "opened_at",
         "out",
@@ -121,7 +119,6 @@ class H2Stream:
         self.receive_phase = START
         self.send_window = send_window
         self.grants = 0
-        self.held = False
         self.receive_window = ReceiveWindow(receive_window)
         self.content_left: int | None = None
         self.unread = 0

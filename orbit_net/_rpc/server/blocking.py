@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Coroutine, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from functools import partial
-from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, unwrap
+from inspect import isasyncgen, isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, unwrap
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
+
+import anyio
 
 from orbit_net._base.aio.user_errors import close_iterator
 from orbit_net._rpc.server.threads import HandlerThread
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
     from types import CoroutineType
 
     from grpclib.const import Cardinality
@@ -111,17 +113,15 @@ class PlainMethod:
         elif hasattr(result, "__aiter__"):
             self._blocks = False
             await send_all(stream, result)
-        elif isawaitable(result) and self._client_streaming:
+        elif isawaitable(result):
             self._blocks = False
-            await result
+            await (result if self._client_streaming else send_result(stream, result))
         elif isinstance(result, Iterator):
             self._blocks = True
             thread = HandlerThread(stream)
             await thread.run(partial(_send_each, thread, stream, result))
         else:
-            if isinstance(result, Coroutine):
-                result.close()  # avoids the "never awaited" warning
-            raise TypeError(f"{stream.method} has a streaming response: its method must use 'yield'")
+            raise _not_a_stream(stream)
 
     def _call(self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object) -> object:
         try:
@@ -153,18 +153,55 @@ def _send_each(thread: HandlerThread, stream: ServerStream[Any, Any], replies: I
     """Send what an iterable yields, and close a generator in this thread whatever happens."""
     try:
         for reply in replies:
-            thread.send(stream.send_message, reply)
+            thread.send(_send_and_wait, stream, reply)
     finally:
         if isinstance(replies, Generator):
             replies.close()
 
 
-async def send_all(stream: ServerStream[Any, Any], replies: AsyncIterator[Any]) -> None:
-    """Send what an async generator yields, and close it in this task whatever happens."""
+async def _send_and_wait(stream: ServerStream[Any, Any], reply: object) -> None:
+    await stream.send_message(reply)
+    await stream._wait_for_room()  # noqa: SLF001 - a generator is paused until there is room for its next message
+
+
+async def send_all(stream: ServerStream[Any, Any], replies: Any) -> None:
+    """Send what an async iterable yields, and close a generator in this task whatever happens.
+
+    A generator may hold a timeout or a task group around its ``yield`` (PEP 789). If that cancels the sending, the
+    cancellation is raised at the ``yield``, as if the generator had awaited the send itself.
+    """
     try:
-        async for reply in replies:
-            sending = stream.send_message(reply)
-            del reply  # do not keep the message alive during backpressure
-            await sending
+        iterator = aiter(replies)
+        step = anext(iterator)
+        while True:
+            try:
+                reply = await step
+            except StopAsyncIteration:
+                return
+            try:
+                await stream.send_message(reply)
+                del reply  # do not keep the message alive during backpressure
+                if stream._senders is not None:  # noqa: SLF001
+                    await stream._wait_for_room()  # noqa: SLF001
+            except anyio.get_cancelled_exc_class() as cancellation:
+                if stream.cancelled or not isasyncgen(iterator):
+                    raise
+                step = iterator.athrow(cancellation)
+            else:
+                step = anext(iterator)
     finally:
+        step = None  # it may hold an exception, whose traceback refers to this frame
         await close_iterator(replies, f"the generator of {stream.method}")
+
+
+async def send_result(stream: ServerStream[Any, Any], sending: Awaitable[object]) -> None:
+    """Await a method that sends its responses itself. Raises :class:`TypeError` if it returns one instead."""
+    if await sending is not None:
+        raise _not_a_stream(stream)
+
+
+def _not_a_stream(stream: ServerStream[Any, Any]) -> TypeError:
+    return TypeError(
+        f"{stream.method} has a streaming response: its method must use 'yield', "
+        "or be async and await current_call().send_message()"
+    )

@@ -27,6 +27,7 @@ from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.compression import decompress
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata
+from orbit_net._rpc.server.cancellation import Cancellation
 from orbit_net._rpc.server.request import metadata_of
 from orbit_net._rpc.server.responder import Responder
 from orbit_net._rpc.server.response import (
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.server.call_stats import Arrival, ServerReport
+    from orbit_net._rpc.server.cancellation import Running
     from orbit_net._rpc.server.context import ServerContext
     from orbit_net._rpc.server.request import Rejection, RequestHead
     from orbit_net._rpc.server.stream import CallStream, Corkable
@@ -98,9 +100,10 @@ def outside_stream_limit(call: ServerStream[Any, Any]) -> Iterator[None]:
 class ServerStream(Responder[Reply], Generic[Request, Reply]):
     """The server side of one call: receives requests and sends responses.
 
-    The handler is cancelled when the client cancels or disconnects, or the deadline expires. One task may receive while
-    several send. :meth:`recv_message` raises :class:`grpclib.GRPCError` for an invalid request; if the handler does not
-    catch it, the client gets that status.
+    The handler is cancelled when the client cancels or disconnects, or the deadline expires. On asyncio that happens
+    once, and its cleanup may await for ``ServerSettings.cleanup_timeout``. One task may receive while several send.
+    :meth:`recv_message` raises :class:`grpclib.GRPCError` for an invalid request; if the handler does not catch it, the
+    client gets that status.
 
     A blocking handler reads requests with ``for``. In its thread it may also use the metadata, :attr:`peer`,
     :meth:`abort`, :meth:`wait_cancelled` and, for reading, :attr:`deadline`.
@@ -119,6 +122,12 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     _report: ServerReport | None = None
     _thread: HandlerThread | None = None
     _http: HttpContext | None = None
+    _outer_scope: CancelScope | None = None
+    _running: Running | None = None
+    """Set while a handler runs on asyncio."""
+    _cancellation: Cancellation | None = None
+    _cleanup_timeout: float | None = None
+    """Replaces the server's setting."""
     scope: CancelScope | None = None
     cancelled = False
     """Whether the client has cancelled or disconnected, or the deadline has expired."""
@@ -355,6 +364,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         The exception is suppressed unless it is a cancellation.
         """
         if isinstance(error, Exception):
+            if self._offers is not None:
+                await self._offers.wait_sent()
             await self._finish_with_exception(error)
         elif error is None and not self._finished:
             await self._finish()
@@ -387,6 +398,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             # KeyboardInterrupt ends the program and is not the handler's result: close() then sends UNAVAILABLE.
             reraise_fatal(error)
             if not late:
+                if self._offers is not None:
+                    await self._offers.wait_sent()
                 await self._finish_with_exception(error)
             if isinstance(error, anyio.get_cancelled_exc_class()):
                 raise
@@ -403,6 +416,9 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         if self._context.settings.response_headers == "at-once" and (self._client_streaming or self._server_streaming):
             await self._open_response(_ON_HANDLER_START)
         await func(self)
+        # The call keeps its deadline and its place in a concurrency limit until a large last message is mostly sent.
+        if self._senders is not None:
+            await self._wait_for_room()
 
     async def _route(self) -> bool:
         """Run the handler that the server's router chooses. Return False if there is none."""
@@ -438,13 +454,30 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
 
     def _cancel_handler(self) -> None:
         self.cancelled = True
-        if self.scope is not None:
-            self.scope.cancel()
+        scope, outer = self.scope, self._outer_scope
+        if scope is None or self._cancellation is not None:
+            return
+        # An adapter may have replaced the scope with a cancellation of its own.
+        if self._running is None or outer is None or not isinstance(scope, anyio.CancelScope):
+            scope.cancel()
+        else:
+            own, usual = self._cleanup_timeout, self._context.settings.cleanup_timeout
+            self._cancellation = Cancellation(self._running, outer, scope, usual if own is None else own, self.method)
+
+    async def _fail_offers(self, error: BaseException) -> None:
+        await self._finish_with_exception(error)
+        self._cancel_handler()
 
     def close(self) -> None:
         """Release the stream after the handler has ended. Internal."""
         if self._timer is not None:
             self._context.timers.cancel(self._timer)
+        if self._cancellation is not None:
+            self._cancellation.end()
+            self._cancellation = None
+        if self._offers is not None:
+            self._offers.close()
+            self._offers = None
         if self._watches_drain:
             self._context.drain.remove(self)
         self._stream.on_failure = None

@@ -1,4 +1,5 @@
 """The tasks in which a server runs its handlers."""
+# ruff: noqa: SLF001 - how a call runs is not part of its public API
 
 from __future__ import annotations
 
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.user_errors import is_cancelled, reraise_fatal
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.deadline import in_steps
 
 if TYPE_CHECKING:
@@ -26,18 +27,19 @@ class HandlerPool:
     the calls that were submitted and have not been closed.
     """
 
-    __slots__ = ("_context", "_new_scope", "_tasks", "busy")
+    __slots__ = ("_asyncio_task", "_context", "_new_scope", "_tasks", "busy")
 
     def __init__(self, tasks: TaskOwner) -> None:
         self._tasks = tasks
         self._context = copy_context()
-        self._new_scope = current_backend().new_scope
+        here = current_backend()
+        self._new_scope, self._asyncio_task = here.new_scope, here.asyncio_task
         self.busy = 0
 
     def submit(self, call: ServerStream[Any, Any]) -> None:
         """Run ``call`` soon. Does not block."""
         self.busy += 1
-        self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
+        call._outer_scope = self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
         try:
@@ -46,19 +48,21 @@ class HandlerPool:
                 if not call.cancelled:
                     with self._new_scope() as call.scope:
                         # Cork the writer, so that headers, response and trailers go out in one write.
-                        await in_steps(call.run(), call.writer.cork, call.writer.uncork)
+                        writer = call.writer
+                        steps = in_steps(call.run(), writer.cork, writer.uncork)
+                        if self._asyncio_task is not None:
+                            call._running = self._asyncio_task(), steps
+                        await steps
             finally:
                 self._close(call)
         except anyio.get_cancelled_exc_class():
-            if is_cancelled():
-                raise
-            # A native cancellation of this task ends this call, not the server.
+            pass  # a cancellation, also a native one of this task, ends this call and not the server
         except BaseException as error:  # noqa: BLE001 - a call handles errors of user code, so this is our bug
             reraise_fatal(error)
             _log.exception("internal error in a handler task")
 
     def _close(self, call: ServerStream[Any, Any]) -> None:
-        call.scope = None
+        call.scope = call._running = None
         self.busy -= 1
         call.close()
 

@@ -15,8 +15,11 @@ from orbit_net._base.aio.backend import is_loop_shutdown
 from orbit_net._base.aio.user_errors import is_silent, reraise_fatal
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._rpc.http2 import compression as codings
+from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net._rpc.interceptor import Hooked
+from orbit_net._rpc.senders import Senders
+from orbit_net._rpc.server.offers import Offers
 from orbit_net._rpc.server.response import (
     NO_FIELDS,
     OK_TRAILERS,
@@ -69,6 +72,8 @@ class Responder(Hooked, Generic[Reply]):
     _early = ""
     _headers_lock: anyio.Lock | None = None
     _sent = 0
+    _senders: Senders | None = None
+    _offers: Offers | None = None
     _status: tuple[Status, str | None] | None = None
     _load: OrcaLoadReport | None = None
     _server_load: Load | None = None
@@ -171,24 +176,90 @@ class Responder(Hooked, Generic[Reply]):
     async def send_message(self, message: Reply, *, compress: bool = True) -> None:
         """Send one message, preceded by the response headers if they are not sent yet.
 
-        Returns when the message is queued. Backpressure: waits while this call has more than 64 KiB queued and, unless
-        the message is small, while its connection has 4 MiB queued. ``compress=False`` sends this message uncompressed.
+        Waits while this call has more than 64 KiB queued (backpressure), and then queues the message. If it is
+        cancelled, nothing was sent and the call stays usable. ``compress=False`` sends this message uncompressed.
         Raises :class:`EncodeError` if the message does not match its type.
         """
-        if self._trailers_sent:
-            raise LocalProtocolError("cannot send a message: the call has already ended")
-        if self._sent and not self._server_streaming:
-            raise LocalProtocolError(f"{self.method} has a unary response, and its message was already sent")
-        context = self._context
-        if self._hooks.sees_messages:
+        if self._senders is not None and (self._senders.blocked or self._offers is not None):
+            async with self._senders.turn():
+                await self._room()
+                await self._send_through_hooks(message, compress)
+        elif self._hooks.sees_messages or self._trailers_sent or self._stream.failure is not None:
+            await self._send_through_hooks(message, compress)
+        else:
+            self._queue(self._encode(message), compress)
+
+    def send_nowait(self, message: Reply, *, compress: bool = True, max_queued: int = 1_048_576) -> bool:
+        """Queue one message without waiting, for a publisher that must not be held up by a slow subscriber.
+
+        Return False, having sent nothing, if the call has ended, if it has more than ``max_queued`` bytes queued, or if
+        a :meth:`send_message` is waiting. Any task of the event loop may call it. Interceptors see the message a moment
+        later, so do not change it afterwards. Raises :class:`EncodeError` if it does not match its type.
+        """
+        if not self._context.timers.is_home():
+            raise LocalProtocolError("send_nowait() must be called in the thread of the server's event loop")
+        offers, senders = self._offers, self._senders
+        queued = self._stream.queued_bytes + (0 if offers is None else offers.size)
+        if self._finished or queued > max_queued or (senders is not None and senders.waiting):
+            return False
+        data = self._encode(message)
+        if not self._hooks.sees_messages:
+            self._queue(data, compress)
+            return True
+        if offers is None:
+            offers = self._offers = Offers(self._send_through_hooks, self._fail_offers)
+            self._senders = senders or Senders()
+        offers.add(message, len(data) + PREFIX_SIZE, compress=compress)
+        return True
+
+    async def _fail_offers(self, error: BaseException) -> None:
+        """End the call, because a hook has failed on a message of :meth:`send_nowait`."""
+        raise NotImplementedError
+
+    async def _room(self) -> None:
+        """In a sender's turn: wait until the stream's queue has room, or the call has ended."""
+        assert self._senders is not None
+        if self._offers is not None:
+            await self._offers.wait_sent()
+        if self._senders.full and not self._finished:
+            await self._stream.room()
+            self._senders.full = False
+
+    async def _wait_for_room(self) -> None:
+        """Wait until the next message could be queued."""
+        if self._senders is not None and (self._senders.blocked or self._offers is not None):
+            async with self._senders.turn():
+                await self._room()
+
+    async def _wait_for_senders(self) -> None:
+        """Wait until the messages of earlier sends are queued, so that the trailers follow them."""
+        if self._senders is not None and self._senders.waiting:
+            async with self._senders.turn():
+                pass
+        if self._offers is not None:
+            await self._offers.wait_sent()
+
+    async def _send_through_hooks(self, message: Reply, compress: bool) -> None:
+        if self._hooks.sees_messages and not self._finished:
             if self._hooks.sees_metadata and not self._headers_sent:  # they see the headers before the message
                 await self._dispatch_headers()
             message = await self._hooks.sent(message)
+        if self._finished:
+            # Deliver the handler's pending cancellation here, and not in the cleanup that the error would start.
+            await anyio.lowlevel.checkpoint()
+            if self._trailers_sent:
+                raise LocalProtocolError("cannot send a message: the call has already ended")
+            self._check_open()
+        self._queue(self._encode(message), compress)
+
+    def _encode(self, message: Reply) -> bytes:
+        if self._sent and not self._server_streaming:
+            raise LocalProtocolError(f"{self.method} has a unary response, and its message was already sent")
+        context = self._context
         try:
             data = context.codec.encode(message, self._reply_type)
         except MessageTypeError as error:
             raise MessageTypeError(error.expected, error.given, answer=True) from None
-        del message  # keep only the bytes while waiting
         if not isinstance(data, bytes):
             raise EncodeError(f"the codec encoded a message as {type(data).__name__}, not bytes")
         # The limit applies to the uncompressed size, which the client has to hold.
@@ -196,20 +267,17 @@ class Responder(Hooked, Generic[Reply]):
         if limit is not None and len(data) > limit:
             text = f"the reply of {len(data)} bytes is larger than the limit of {limit} (max_send_message)"
             raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
-        self._check_open()
+        return data
+
+    def _queue(self, data: bytes, compress: bool) -> None:
         if not self._headers_sent:
             self._send_headers()
         if self._compression is not None and compress:
             data = codings.compress(data, self._compression)
         self._sent += 1
-        stream = self._stream
-        # The connection's limit of 4 MiB first, then the stream's. Without the first, a client that reads none of its
-        # 100 streams would make us buffer 100 times the second.
-        if stream.crowded:
-            await stream.turn(len(data))
-            self._check_open()
-        if not stream.send(data):
-            await stream.room()
+        if not self._stream.send(data):
+            self._senders = self._senders or Senders()
+            self._senders.full = True
 
     async def send_trailing_metadata(
         self,
@@ -219,7 +287,9 @@ class Responder(Hooked, Generic[Reply]):
         status_details: Any = None,
         metadata: MetadataLike | None = None,
     ) -> None:
-        """End the call with ``status``. Happens automatically when the handler returns or raises. Does not wait.
+        """End the call with ``status``. Happens automatically when the handler returns or raises.
+
+        Waits only for sends of other tasks that are still waiting for room.
 
         Args:
             status: The status code.
@@ -230,6 +300,8 @@ class Responder(Hooked, Generic[Reply]):
         Raises:
             LocalProtocolError: The call has already ended, or the status is OK and a unary response has no message.
         """
+        if self._senders is not None:
+            await self._wait_for_senders()
         if self._trailers_sent:
             raise LocalProtocolError("cannot send trailers: the call has already ended")
         status = checked_status(status, status_message)
@@ -310,6 +382,10 @@ class Responder(Hooked, Generic[Reply]):
 
     async def _finish(self) -> None:
         """Send the trailers for a handler that has returned."""
+        if self._senders is not None:
+            await self._wait_for_senders()
+            if self._finished:
+                return
         # A unary response has exactly one message: OK without it would be a protocol error at the client.
         if not self._server_streaming and not self._sent:
             _log.error("the handler of %s returned without sending a response message", self.method)

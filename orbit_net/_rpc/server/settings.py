@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, get_args
 
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance, invalid_argument, whole
+from orbit_net._base.validation import Seconds, instance, invalid_argument, seconds, settle, whole
 from orbit_net._rpc.http2 import (
     ConnectionAgeSettings,
     FloodLimits,
@@ -89,6 +89,8 @@ class ServerSettings:
         adaptive_window: Size the windows by the estimated bandwidth-delay product.
         hide_methods: Pass calls of unknown methods through the interceptors before they fail with UNIMPLEMENTED, so
             that an unauthenticated client cannot probe which methods exist.
+        cleanup_timeout: On asyncio, the time that a cancelled handler gets for awaits in its cleanup. After that it is
+            logged, and cancelled at every await. On trio, shield such awaits.
     """
 
     max_receive_message: int | None = None
@@ -108,9 +110,11 @@ class ServerSettings:
     patience: PeerTimeoutSettings = field(default_factory=PeerTimeoutSettings)
     adaptive_window: bool = False
     hide_methods: bool = False
+    cleanup_timeout: Seconds = seconds(10.0)
 
     def __post_init__(self) -> None:
         whole("ServerSettings.max_send_message", self.max_send_message, 0, optional=True)
+        settle(self, "cleanup_timeout", endless=True)
         whole("ServerSettings.backlog", self.backlog, 1)
         for name, kind in _GROUPS.items():
             instance(f"ServerSettings.{name}", getattr(self, name), kind, optional=False)

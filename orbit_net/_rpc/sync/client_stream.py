@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.sync.response_stream import ResponseStream
@@ -22,8 +22,8 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
     """A blocking bidirectional call: a context manager, and an iterator over the responses.
 
     Every operation raises :class:`~orbit_net.errors.RpcError` if the call has failed. A normal exit from the block
-    waits for the final status if the request stream was ended or the whole response was read. Any other exit cancels
-    the call. One thread may receive while others send.
+    waits for the final status as that of :class:`orbit_net.client.ClientStream` does. Any other exit cancels the call.
+    One thread may receive while others send.
     """
 
     _call: AsyncStream[Request, Reply]
@@ -46,6 +46,15 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
     def recv_message(self) -> Reply | None:
         """Return the next message, or None after the last one of a call that ended with OK."""
         return self._receive()
+
+    def _receive(self) -> Reply | None:
+        message = super()._receive()
+        self._call._note_read()  # noqa: SLF001
+        return message
+
+    def __iter__(self) -> Self:
+        aiter(self._call)  # notes that leaving the block may be a break
+        return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
+from orbit_net._base.on_drop import OnDrop
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.stub import CallInfo
-from orbit_net._rpc.sync.on_drop import OnDrop
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

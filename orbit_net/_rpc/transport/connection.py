@@ -362,7 +362,6 @@ class Connection:
     def _fail_all(self, failure: Failure) -> None:
         for stream in list(self._streams.values()):
             stream.fail(failure)
-        self.writer.wake_all()
 
     def notify_owner(self) -> None:
         """Report a change of the connection's state to its channel or server, through the ``on_change`` callback."""
@@ -413,8 +412,6 @@ class Connection:
         wire.release(stream.id)
         if not self._streams and self._timers is not None and self._timers.counts_idle:
             self._timers.on_idle()
-        if self.writer.send_waiters:
-            self.writer.wake_ready()
         if wire.outbox.pending:
             self.wake_writer()
         if not wire.streams and self._state.drained:
@@ -483,8 +480,6 @@ class Connection:
                 self.dispatch(events)
             if measured is not None:
                 measured.on_received(len(data), now)
-            if self.writer.send_waiters:
-                self.writer.wake_ready()
             if wire.outbox.pending:
                 self.wake_writer()
                 if wire.outbox.control_size > wire.guard.limits.control_backlog:

@@ -156,13 +156,6 @@ class Stream:
             self._room.set()
             self._room = None
 
-    def _wake_senders(self) -> None:
-        """Wake all senders, because the stream has ended."""
-        self.make_room()
-        writer = self.connection.writer
-        if writer.send_waiters:
-            writer.wake_all(self.id)
-
     def fail(self, failure: Failure) -> None:
         """Record ``failure`` as the reason why this HTTP/2 stream ended, and wake the tasks that wait on it.
 
@@ -177,10 +170,11 @@ class Stream:
         self.failure = failure
         if failure.urgent:
             self.inbox.clear()
-        self.wake()
-        self._wake_senders()
+        # First, so that a handler is cancelled where it waits, and not at its next await.
         if self.on_failure is not None:
             self.on_failure()
+        self.wake()
+        self.make_room()
 
     # --- called by the call ---
 
@@ -258,13 +252,12 @@ class Stream:
 
     @property
     def crowded(self) -> bool:
-        """Whether the send queue that all streams of the connection share is full.
+        """Whether the streams of the connection together have queued ``WireSettings.connection_high_water`` bytes.
 
-        A server then awaits :meth:`turn` before it queues a message, which bounds its memory if a client stops reading
-        many streams. A client applies only the per-stream backpressure of :meth:`room`.
+        Calls do not wait for that: their backpressure is per stream (:meth:`room`).
         """
-        outbox = self.connection.wire.outbox
-        return outbox.data_size >= outbox.high_water
+        wire = self.connection.wire
+        return wire.outbox.data_size >= wire.settings.connection_high_water
 
     @property
     def queued_bytes(self) -> int:
@@ -306,10 +299,8 @@ class Stream:
             wire.guard.call_unserved()
 
     async def turn(self, size: int) -> None:
-        """Wait until the connection's shared send queue has space for ``size`` bytes, or this stream has failed."""
-        writer = self.connection.writer
-        while not (self.failure or self.released or writer.has_turn(self.id, size)):
-            await writer.turn(self.id, size)
+        """Wait until a message of any ``size`` may be queued. The same as :meth:`room`."""
+        await self.room()
 
     def send_end(self) -> None:
         """Queue END_STREAM, which half-closes the stream after the client's last request message."""
@@ -327,6 +318,7 @@ class Stream:
         Also returns if the stream fails or is released, or, on a client, when the response is complete.
         """
         wire = self.connection.wire
+        self.connection.writer.write_corked()
         # A server that has responded early reads no more, so a client's window would never reopen. On a server, the end
         # of the request does not affect the response.
         while not (self.failure or self.released or (self.ended and wire.client)) and wire.watch(self.id):
@@ -344,7 +336,7 @@ class Stream:
         if not self.released:
             self.released = True
             self.wake()
-            self._wake_senders()
+            self.make_room()
             if self.watcher is not None:
                 self.watcher.released(self)
             self.connection.release(self)

@@ -86,6 +86,10 @@ class Timers:
                 self._schedule(when)
         return timer
 
+    def is_home(self) -> bool:
+        """Return whether the caller is on the event loop that runs these timers, or none runs them yet."""
+        return self._backend is None or self._backend.is_here()
+
     def check_home(self, kind: str) -> None:
         """Raise :class:`ConfigurationError` if the caller is not on the event loop that runs these timers."""
         if self._backend is not None and not self._backend.is_here():

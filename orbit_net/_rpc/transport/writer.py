@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.backend import wakeups
-from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sized
@@ -46,8 +45,7 @@ class Writer:
     """Writes the connection's queued frames, and wakes the senders that wait for capacity.
 
     ``stopping``: nothing more will be queued. ``handed``: the headers of all streams below this ID were passed to the
-    transport. ``send_waiters``: the senders blocked by the connection's queue limit. ``writes``: the number of writes
-    started. ``heard``: something was read since the last write.
+    transport. ``writes``: the number of writes started. ``heard``: something was read since the last write.
     """
 
     __slots__ = (
@@ -66,7 +64,6 @@ class Writer:
         "handed",
         "heard",
         "new_event",
-        "send_waiters",
         "stopping",
         "writes",
     )
@@ -74,7 +71,6 @@ class Writer:
     def __init__(
         self, wire: H2Connection, transport: ByteStream, streams: Sized, on_drained: Callable[[], None]
     ) -> None:
-        self.send_waiters: list[tuple[int, int, anyio.Event]] = []
         self.new_event: Callable[[], Wakeup] = anyio.Event
         """Creates the event that a receiver waits on. Once the writer runs, it is the backend's native one."""
         self.handed = 0
@@ -109,6 +105,15 @@ class Writer:
         if self._wake_pending:
             self._wake_pending = False
             self.wake()
+
+    def write_corked(self) -> None:
+        """Write now what :meth:`uncork` would. A task calls this before it decides whether to wait for room.
+
+        Otherwise :meth:`uncork` could wake that task before it has suspended, which corrupts trio's scheduler.
+        """
+        if self._wake_pending:
+            self.uncork()
+            self._corked = True
 
     def wake(self) -> None:
         """Write the queued frames inline, or wake the writer task."""
@@ -173,8 +178,6 @@ class Writer:
             else:
                 # No await since the queue was checked, so no wake-up can be missed.
                 self._idle = idle = new_event()
-                if self.send_waiters:
-                    self.wake_ready()
                 await idle.wait()
                 if rests != self._rests:
                     return True
@@ -187,8 +190,6 @@ class Writer:
             self._on_drained()
         if self._flushed is not None:
             self._flushed.set()
-        if self.send_waiters:
-            self.wake_ready()
         if pieces:
             # Before the write: if it fails, some of these headers may still have reached the peer.
             self.handed = wire.state.next_stream_id
@@ -207,64 +208,3 @@ class Writer:
             await self._flushed.wait()
         finally:
             self._flushed = None
-
-    # --- connection-level backpressure ---
-
-    def has_turn(self, stream_id: int, size: int) -> bool:
-        """Return whether a message of ``size`` bytes may be queued now.
-
-        Above ``connection_high_water`` (4 MiB), a message still passes if it is small and its stream has nothing
-        queued, or if it can be written immediately. Otherwise a few unread streams would block all others.
-        """
-        wire = self._wire
-        if not wire.outbox.crowded:
-            return True
-        stream = wire.streams.get(stream_id)
-        if stream is None:
-            return True
-        # An idle writer with a full queue means that the queued data is blocked by stream windows. A message that fits
-        # its own windows is written immediately and does not add to the queue.
-        if self._idle is not None and size + PREFIX_SIZE <= min(stream.send_window, wire.outbox.window):
-            return True
-        return size <= wire.settings.send_high_water and not stream.out_size
-
-    async def turn(self, stream_id: int, size: int) -> None:
-        """Wait for capacity on the connection. May wake spuriously: check :meth:`has_turn` again."""
-        event = anyio.Event()
-        waiter = (stream_id, size, event)
-        self.send_waiters.append(waiter)
-        stream = self._wire.streams[stream_id]
-        # For the stall timeout: nothing is queued on this stream, but the peer may be what blocks it.
-        stream.held = True
-        try:
-            await event.wait()
-        finally:
-            stream.held = False
-            if waiter in self.send_waiters:
-                self.send_waiters.remove(waiter)
-
-    def wake_ready(self) -> None:
-        """Wake the waiting senders that now fit, in order. Called whenever the queue, windows or streams change."""
-        outbox = self._wire.outbox
-        room = outbox.high_water // 2 - outbox.data_size
-        can_bypass = self._idle is not None
-        waiting = []
-        for waiter in self.send_waiters:
-            stream_id, size, event = waiter
-            # Wait until the queue is half empty, and wake only as many as fit, to avoid a thundering herd.
-            if room > 0:
-                room -= size
-            elif can_bypass and self.has_turn(stream_id, size):
-                can_bypass = False
-            else:
-                waiting.append(waiter)
-                continue
-            event.set()
-        self.send_waiters = waiting
-
-    def wake_all(self, stream_id: int | None = None) -> None:
-        """Wake all waiting senders, or those of one stream, because it has ended."""
-        for number, _, event in self.send_waiters:
-            if stream_id in (None, number):
-                event.set()
-        self.send_waiters = [waiter for waiter in self.send_waiters if stream_id not in (None, waiter[0])]

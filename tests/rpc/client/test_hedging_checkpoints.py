@@ -70,12 +70,13 @@ async def test_cancelled_hedged_send_sends_once_or_not_at_all(every):
     await every(scenario, least=0)
 
 
-async def test_hedged_call_survives_a_cancelled_send_that_overflows_the_buffer(every):
+async def test_hedged_call_survives_a_cancelled_send_after_its_buffer_overflowed(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_request()
-            await knife(call.send_message, b"x" * 300_000)
-            await finish(call, call._sent)
+            await call.send_message(b"x" * 300_000)
+            await knife(call.send_message, b"y")
+            await finish(call, 2 - knife.cut)
 
     await every(scenario)
 

@@ -1,4 +1,4 @@
-"""Backpressure on handlers bounds the replies queued on a connection (CVE-2019-9517)."""
+"""Backpressure on handlers bounds the replies queued on each stream (CVE-2019-9517)."""
 
 import re
 
@@ -6,7 +6,6 @@ import anyio
 import pytest
 from hyperframe.frame import RstStreamFrame
 
-from orbit_net._rpc.http2 import WireSettings
 from orbit_net.server import PeerTimeoutSettings, ServerSettings
 from support.echo import Echo
 from support.memory import in_memory
@@ -35,11 +34,6 @@ class Generous(Echo):
             yield bytes(1_000)
 
 
-def test_send_buffers_default_to_64_kib_per_stream_and_4_mib_per_connection():
-    settings = WireSettings()
-    assert (settings.send_high_water, settings.connection_high_water) == (65_536, 4_194_304)
-
-
 async def ask(peer, path, body, count):
     """Send ``count`` requests."""
     for number in range(count):
@@ -51,7 +45,7 @@ async def ask(peer, path, body, count):
 
 
 @pytest.mark.slow
-async def test_unread_large_replies_are_bounded_and_do_not_block_small_ones():
+async def test_unread_streams_queue_one_large_reply_each_and_do_not_block_others():
     service = Generous()
     async with raw_client(service) as (server, peer):
         await peer.send(peer.settings(INITIAL_WINDOW_SIZE=0))
@@ -60,7 +54,7 @@ async def test_unread_large_replies_are_bounded_and_do_not_block_small_ones():
         await turns(50)
         [connection] = connections_of(server)
         outbox = connection.wire.outbox
-        assert 4 * len(BIG) <= outbox.data_size <= 4 * len(BIG) + 100
+        assert outbox.data_size == 90 * (len(BIG) + 5)
 
         await peer.send(peer.headers(181, request_headers()), peer.data(181, b"\0\0\0\0\1x", end=True))
         await peer.send(peer.window(181, 100))
@@ -72,7 +66,6 @@ async def test_unread_large_replies_are_bounded_and_do_not_block_small_ones():
             await peer.send(peer.window(stream_id, len(BIG) + 5), peer.window(0, len(BIG) + 5))
             _, body, trailers = await peer.response(stream_id)
             assert (len(body), trailers) == (len(BIG) + 5, {"grpc-status": "0"})
-            assert outbox.data_size <= 5 * len(BIG)
         await assert_no_leaks(server)
 
 
@@ -84,11 +77,11 @@ async def test_unread_response_streams_buffer_a_bounded_amount():
         await until(lambda: service.begun == 100)
         await turns(200)
         [connection] = connections_of(server)
-        assert connection.wire.outbox.data_size < 5_000_000
+        assert connection.wire.outbox.data_size <= 100 * (65_536 + 1_005)
 
 
 async def test_handlers_that_wait_to_send_end_with_their_calls():
-    """A reset, or the end of the connection, ends those that wait for their turn."""
+    """A reset, or the end of the connection, ends those that wait for room."""
     service = Generous()
     async with raw_client(service) as (server, peer):
         await peer.send(peer.settings(INITIAL_WINDOW_SIZE=0))

@@ -191,7 +191,8 @@ class Disturbed(Echo):
                 got = await self.knife(stream.recv_message)
                 await stream.send_message(b"nothing" if got is None else got)
             elif message == b"send":
-                await self.knife(stream.send_message, b"x" * 400_000)
+                await stream.send_message(b"x" * 400_000)
+                await self.knife(stream.send_message, b"y" * 300_000)
                 await stream.send_message(b"after")
             else:
                 await stream.send_message(message)
@@ -239,11 +240,11 @@ async def test_cancelled_handler_receive_loses_no_streamed_message():
             await assert_no_leaks(server, channel)
 
 
-async def test_reply_cancelled_under_backpressure_arrives_whole_and_once():
+async def test_reply_cancelled_under_backpressure_is_not_sent():
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"send")
             await call.end()
-            assert [len(message) async for message in call] == [400_000, 5]
+            assert [len(message) async for message in call] == [400_000, *[300_000] * (not knife.cut), 5]
 
     await disturb(scenario)

@@ -160,26 +160,6 @@ async def test_ending_a_stream_wakes_its_blocked_senders_and_receiver(site, clie
     made.stream.release()
 
 
-@pytest.mark.parametrize("end", ENDS)
-async def test_ended_stream_is_removed_from_the_send_queue_immediately(site, end):
-    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
-    await made.begin(streams=3, INITIAL_WINDOW_SIZE=0)
-    _, blocking, busy = made.streams
-    blocking.send(bytes(200))
-    made.gate.shut()
-    busy.connection.wire.ping(b"12345678")
-    made.connection.wake_writer()
-    await until(lambda: made.gate.waiting)
-    made.tasks.start_soon(made.wait, "turn", made.stream.turn, 50)
-    await until(lambda: made.connection.writer.send_waiters)
-    await end(made)
-    await until(lambda: made.done == ["turn"])
-    assert made.connection.writer.send_waiters == []
-    made.gate.open()
-    for stream in made.streams:
-        stream.release()
-
-
 async def test_complete_response_releases_a_client_sender_from_backpressure(site):
     made = site(client=True, settings=WireSettings(send_high_water=10))
     await made.begin(INITIAL_WINDOW_SIZE=0)
@@ -223,118 +203,19 @@ async def test_blocked_senders_resume_at_the_low_water_mark(site, client):
     made.stream.release()
 
 
-async def test_stream_with_an_open_window_can_send_although_another_fills_the_send_queue(site):
-    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
-    await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
-    blocking, reading = made.streams
-    blocking.send(bytes(200))
-    await made.peer.send(made.peer.window(3, 1_000))
-    await until(lambda: made.connection.wire.streams[3].send_window == 1_000)
-    made.gate.shut()
-    made.connection.wire.ping(b"12345678")
-    made.connection.wake_writer()
-    await until(lambda: made.gate.waiting)
-    assert not made.connection.writer.has_turn(3, 50)
-    made.tasks.start_soon(made.wait, "turn", reading.turn, 50)
-    await turns(5)
-    assert made.done == []
-    made.gate.open()
-    await until(lambda: made.done == ["turn"])
-    for stream in made.streams:
-        stream.release()
-
-
-async def test_full_connection_send_queue_still_admits_one_small_message_per_stream(site):
-    """A stream that nobody reads keeps no other from its first word, and has no second one: the sum is bounded."""
+async def test_turn_waits_only_for_the_queue_of_its_own_stream(site):
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
     blocking, other = made.streams
+    assert not other.crowded
     blocking.send(bytes(200))
-    writer = made.connection.writer
-    assert (writer.has_turn(3, 10), writer.has_turn(3, 11)) == (True, False)
-    other.send(bytes(10))
-    assert not writer.has_turn(3, 10)
+    assert other.crowded
+    made.tasks.start_soon(made.wait, "blocking", blocking.turn, 50)
+    made.tasks.start_soon(made.wait, "other", other.turn, 50)
+    await turns(5)
+    assert made.done == ["other"]
     for stream in made.streams:
         stream.release()
-
-
-async def test_full_connection_send_queue_admits_blocked_senders_one_at_a_time(site):
-    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
-    await made.begin(streams=3, INITIAL_WINDOW_SIZE=0)
-    made.stream.send(bytes(200))
-    await made.peer.send(made.peer.window(3, 1_000), made.peer.window(5, 1_000))
-    await until(lambda: made.connection.wire.streams[5].send_window == 1_000)
-    made.gate.shut()
-    made.connection.wire.ping(b"12345678")
-    made.connection.wake_writer()
-    await until(lambda: made.gate.waiting)
-
-    async def send(stream):
-        await stream.turn(50)
-        made.done.append(stream.id)
-        made.gate.shut()
-        stream.send(bytes(50))
-
-    for number, stream in enumerate(made.streams[1:], 1):
-        made.tasks.start_soon(send, stream)
-        await until(lambda number=number: len(made.connection.writer.send_waiters) == number)
-    made.gate.open()
-    await until(lambda: made.gate.waiting and made.done)
-    await turns(10)
-    assert made.done == [3]
-    made.gate.open()
-    await until(lambda: made.done == [3, 5])
-    made.gate.open()
-    for stream in made.streams:
-        stream.release()
-
-
-async def test_waiting_senders_resume_in_fifo_order_as_the_queue_drains(site):
-    """First come, first served: one by one below the high-water mark, together below half of it."""
-    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=200))
-    await made.begin(streams=4, INITIAL_WINDOW_SIZE=0)
-    made.stream.send(bytes(295))
-    for number, stream in enumerate(made.streams[1:]):
-        made.tasks.start_soon(made.wait, number, stream.turn, 60)
-        await until(lambda number=number: len(made.connection.writer.send_waiters) == number + 1)
-    await made.peer.send(made.peer.window(1, 200))
-    await until(lambda: made.connection.wire.outbox.data_size == 100)
-    await turns(10)
-    assert made.done == [0]
-    await made.peer.send(made.peer.window(1, 39))
-    await until(lambda: made.done == [0, 1, 2])
-    for stream in made.streams:
-        stream.release()
-
-
-@pytest.mark.parametrize("end", [_release, _reset, _break_stream])
-async def test_ended_stream_frees_its_queued_bytes_for_waiting_senders(site, end):
-    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
-    await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
-    made.stream.send(bytes(200))
-    made.gate.shut()
-    made.connection.wire.ping(b"12345678")
-    made.connection.wake_writer()
-    await until(lambda: made.gate.waiting)
-    made.tasks.start_soon(made.wait, "turn", made.streams[1].turn, 50)
-    await until(lambda: made.connection.writer.send_waiters)
-    await end(made)
-    await until(lambda: made.done == ["turn"])
-    assert made.streams[1].failure is None
-    made.gate.open()
-    for stream in made.streams:
-        stream.release()
-
-
-async def test_cancelled_sender_is_removed_from_the_send_queue(site):
-    made = site(client=False, settings=WireSettings(connection_high_water=100))
-    await made.begin(INITIAL_WINDOW_SIZE=0)
-    made.stream.send(bytes(200))
-    with anyio.move_on_after(0.01):
-        await made.stream.turn(50)
-    assert made.connection.writer.send_waiters == []
-    assert not made.connection.wire.streams[1].held
-    made.stream.release()
 
 
 async def test_goaway_marks_a_stream_unsent_only_if_its_headers_were_not_written(site):

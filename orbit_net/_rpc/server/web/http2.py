@@ -125,11 +125,8 @@ class Http2Exchange(Exchange):
         return self._stream.max_header_list
 
     @property
-    def crowded(self) -> bool:
-        return self._stream.crowded
-
-    async def turn(self, size: int) -> None:
-        await self._stream.turn(size)
+    def queued(self) -> int:
+        return self._stream.queued_bytes
 
     def count_refusal(self, *, unserved: bool = False) -> None:
         self._stream.count_refusal(unserved=unserved)

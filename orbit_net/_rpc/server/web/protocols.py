@@ -230,11 +230,8 @@ class WebStream(ABC):
         return None  # the status is in the body
 
     @property
-    def crowded(self) -> bool:
-        return self.exchange.crowded
-
-    async def turn(self, size: int) -> None:
-        await self.exchange.turn(size)
+    def queued_bytes(self) -> int:
+        return self.exchange.queued
 
     async def room(self) -> None:
         await self.exchange.room()

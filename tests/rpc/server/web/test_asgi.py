@@ -75,5 +75,5 @@ async def test_backpressure_applies_in_both_directions_and_a_failed_send_cancels
     async with AsgiApplication([Notes()], interceptors=[flood]) as application, anyio.create_task_group() as tasks:
         tasks.start_soon(application, scope, receive, send)
         await turns(50)
-        assert (len(received), len(produced)) == (3, 2)
+        assert (len(received), len(produced)) == (3, 3)
         broken.set()

@@ -1,0 +1,242 @@
+"""Leaving, closing or dropping a call cancels its handler and frees its stream."""
+
+import gc
+import sys
+import threading
+from contextlib import aclosing
+
+import anyio
+import pytest
+from grpclib.const import Cardinality
+from grpclib.exceptions import GRPCError
+
+from orbit_net.errors import RpcError
+from orbit_net.interceptors import CallLogging
+from orbit_net.status import Status
+from support.echo import Echo
+from support.memory import in_memory
+from support.settle import assert_no_leaks, until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+
+class Feed(Echo):
+    """Sends one message, and then one every ``interval`` seconds."""
+
+    def __init__(self, interval=float("inf")):
+        self.interval = interval
+        self.running = 0
+
+    async def count(self, _):
+        self.running += 1
+        try:
+            while True:
+                yield b"tick"
+                await anyio.sleep(self.interval)
+        finally:
+            self.running -= 1
+
+    chat = count
+
+
+class Importer(Echo):
+    """Acknowledges each request slowly, commits for ``seconds``, and fails."""
+
+    def __init__(self, seconds):
+        self.seconds = seconds
+        self.committed = None
+
+    async def chat(self, stream):
+        rows = []
+        async for row in stream:
+            await anyio.sleep(1)
+            rows.append(row)
+            await stream.send_message(row)
+        await anyio.sleep(self.seconds)
+        self.committed = rows
+        raise GRPCError(Status.ABORTED)
+
+
+async def upload(call):
+    for row in (b"a", b"b", b"c"):
+        await call.send_message(row)
+    await call.end()
+
+
+@pytest.mark.parametrize("interval", [0.01, float("inf")])
+@pytest.mark.parametrize(("breaks", "seconds"), [(True, 1), (False, 3)])
+async def test_leaving_an_endless_response_after_end_cancels_the_handler(interval, breaks, seconds):
+    feed = Feed(interval)
+    async with in_memory(feed) as (server, channel, stub):
+        with anyio.fail_after(seconds):
+            async with stub.chat() as call:
+                await call.send_message(b"", end=True)
+                if breaks:
+                    async for _ in call:
+                        break
+                else:
+                    await call.recv_message()
+        assert call.status is Status.CANCELLED
+        await assert_no_leaks(server, channel)
+        assert feed.running == 0
+
+
+@pytest.mark.parametrize("reads_first", [False, True])
+async def test_exit_without_a_read_since_end_waits_for_the_status(reads_first):
+    importer = Importer(seconds=100)
+    async with in_memory(importer, hang=1_000) as (_, _, stub):
+        with pytest.raises(RpcError) as raised:
+            async with stub.chat() as call:
+                if reads_first:
+                    await call.send_message(b"first")
+                    async for _ in call:
+                        break
+                await upload(call)
+    assert (raised.value.status, importer.committed[-3:]) == (Status.ABORTED, [b"a", b"b", b"c"])
+
+
+@pytest.mark.parametrize(("breaks", "seconds"), [(True, 0), (False, 1)])
+async def test_exit_after_the_last_response_raises_a_status_that_follows_soon(breaks, seconds):
+    async with in_memory(Importer(seconds)) as (_, _, stub):
+        with pytest.raises(RpcError) as raised:
+            async with stub.chat() as call:
+                await upload(call)
+                if breaks:
+                    async for row in call:
+                        if row == b"c":
+                            break
+                else:
+                    assert [await call.recv_message() for _ in range(3)] == [b"a", b"b", b"c"]
+    assert raised.value.status is Status.ABORTED
+
+
+async def test_aclose_cancels_a_bidirectional_call():
+    async with in_memory(Feed()) as (server, channel, stub):
+        async with aclosing(stub.chat()) as call:
+            await call.end()
+            await call.recv_message()
+        await assert_no_leaks(server, channel)
+        assert call.status is Status.CANCELLED
+
+
+async def open_bidirectional(stub):
+    call = stub.chat()
+    await call.recv_message()
+    return call
+
+
+async def open_half_closed(stub):
+    call = stub.chat()
+    await call.end()
+    await call.recv_message()
+    return call
+
+
+async def open_entered(stub):
+    call = await stub.chat().__aenter__()
+    await call.recv_message()
+    return call
+
+
+async def open_with_iterable(stub):
+    call = stub.chat([b""])
+    await anext(call)
+    return call
+
+
+async def open_server_stream(stub):
+    call = stub.count(b"")
+    await anext(call)
+    return call
+
+
+async def open_client_stream(stub):
+    call = stub.channel.request("/test.Echo/Sum", Cardinality.STREAM_UNARY, bytes, bytes)
+    await call.send_message(b"1")
+    return call
+
+
+async def open_unary(stub):
+    call = stub.channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes)
+    await call.send_message(b"1")
+    return call
+
+
+OPENERS = [
+    open_bidirectional,
+    open_half_closed,
+    open_entered,
+    open_with_iterable,
+    open_server_stream,
+    open_client_stream,
+    open_unary,
+]
+
+
+@pytest.mark.parametrize("interceptors", [[], [CallLogging()]])
+@pytest.mark.parametrize("open_call", OPENERS)
+async def test_dropped_call_is_released_without_the_cycle_collector(open_call, interceptors):
+    async with in_memory(Feed(), interceptors=interceptors) as (server, channel, stub):
+        gc.disable()
+        try:
+            await open_call(stub)
+            await assert_no_leaks(server, channel, seconds=5)
+        finally:
+            gc.enable()
+
+
+@pytest.mark.parametrize("open_call", OPENERS)
+async def test_call_dropped_in_another_thread_is_closed_on_its_loop(open_call):
+    threads = []
+
+    async def watch(call, proceed):
+        call.on_end(lambda *_: threads.append(threading.current_thread()))
+        await proceed(call)
+
+    def drop():
+        holder.clear()
+        if sys.implementation.name != "cpython":
+            gc.collect()
+
+    async with in_memory(Feed(), interceptors=[watch]) as (server, channel, stub):
+        holder = [await open_call(stub)]
+        thread = threading.Thread(target=drop)
+        thread.start()
+        thread.join()
+        assert threads == []
+        await assert_no_leaks(server, channel)
+    assert threads == [threading.current_thread()]
+
+
+async def test_complete_request_of_a_dropped_call_is_processed():
+    importer = Importer(seconds=1)
+    async with in_memory(importer) as (server, channel, stub):
+        await upload(stub.chat())
+        await anyio.sleep(5)
+        assert importer.committed == [b"a", b"b", b"c"]
+        await assert_no_leaks(server, channel)
+
+
+async def test_dropped_call_whose_response_never_ends_is_cancelled_after_ten_seconds():
+    feed = Feed(interval=1)
+    async with in_memory(feed, hang=100) as (server, channel, stub):
+        await upload(stub.chat())
+        await until(lambda: feed.running)
+        gc.collect()
+        await anyio.sleep(11)
+        assert feed.running == 0
+        await assert_no_leaks(server, channel)
+
+
+async def test_call_dropped_after_its_channel_has_closed_reports_its_end():
+    ends = []
+
+    async def watch(call, proceed):
+        call.on_end(lambda status, _: ends.append(status))
+        await proceed(call)
+
+    async with in_memory(Feed(), interceptors=[watch]) as (_, _, stub):
+        call = await open_bidirectional(stub)
+    del call
+    await until(lambda: ends)
+    assert ends == [Status.UNAVAILABLE]

@@ -1,0 +1,185 @@
+"""Handlers that publish: ``send_message`` instead of ``yield``, scopes around ``yield``, and ``send_nowait``."""
+
+import asyncio
+
+import anyio
+import pytest
+from grpclib.exceptions import GRPCError
+
+from orbit_net.errors import LocalProtocolError, RpcError
+from orbit_net.server import current_call
+from orbit_net.status import Status
+from support.echo import Echo
+from support.memory import in_memory
+from support.settle import assert_no_leaks, turns, until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+PIECE = bytes(50_000)
+
+
+def serving(method):
+    return type("Service", (Echo,), {"count": staticmethod(method)})()
+
+
+async def test_server_streaming_handler_can_send_instead_of_yielding():
+    async def count(request):
+        with anyio.move_on_after(2.5):
+            while True:
+                await current_call().send_message(request)
+                await anyio.sleep(1)
+
+    async with in_memory(serving(count)) as (_, _, stub):
+        assert [reply async for reply in stub.count(b"x")] == [b"x"] * 3
+
+
+async def test_server_streaming_handler_that_returns_a_message_fails_with_the_remedy(caplog):
+    async def count(request):
+        return request
+
+    async with in_memory(serving(count)) as (_, _, stub):
+        with pytest.raises(RpcError, match="UNKNOWN"):
+            await anext(stub.count(b"x"))
+    assert "send_message" in caplog.text
+
+
+async def scope_around_yield(_):
+    with anyio.move_on_after(1):
+        while True:
+            yield PIECE
+    yield b"last"
+
+
+async def group_around_yield(_):
+    async with anyio.create_task_group() as tasks:
+        tasks.cancel_scope.deadline = anyio.current_time() + 1
+        tasks.start_soon(anyio.sleep_forever)
+        while True:
+            yield PIECE
+    yield b"last"
+
+
+async def asyncio_timeout_around_yield(_):
+    try:
+        async with asyncio.timeout(1):
+            while True:
+                yield PIECE
+    except TimeoutError:
+        yield b"last"
+
+
+@pytest.mark.parametrize(
+    ("count", "anyio_backend"),
+    [
+        *((count, loop) for count in (scope_around_yield, group_around_yield) for loop in ("asyncio", "trio")),
+        (asyncio_timeout_around_yield, "asyncio"),
+    ],
+)
+async def test_scope_around_yield_catches_the_cancellation_of_a_blocked_send(count):
+    async with in_memory(serving(count)) as (server, channel, stub):
+        async with stub.count(b"") as replies:
+            await anyio.sleep(2)
+            *pieces, last = [reply async for reply in replies]
+        assert (set(pieces), last) == ({PIECE}, b"last")
+        await assert_no_leaks(server, channel)
+
+
+async def test_failing_child_of_a_group_around_yield_sets_the_status():
+    async def fail():
+        await anyio.sleep(1)
+        raise GRPCError(Status.ABORTED)
+
+    async def count(_):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(fail)
+            while True:
+                yield PIECE
+
+    async with in_memory(serving(count)) as (_, _, stub), stub.count(b"") as replies:
+        await anyio.sleep(2)
+        with pytest.raises(RpcError, match="ABORTED"):
+            [reply async for reply in replies]
+
+
+@pytest.mark.parametrize("count", [scope_around_yield, group_around_yield])
+async def test_client_can_leave_a_generator_that_holds_a_scope(count, caplog):
+    async with in_memory(serving(count)) as (server, channel, stub):
+        async with stub.count(b""):
+            await anyio.sleep(0.5)
+        await assert_no_leaks(server, channel)
+    assert not [record for record in caplog.records if record.levelname in ("WARNING", "ERROR")]
+
+
+class Room(Echo):
+    def __init__(self):
+        self.calls, self.closing = [], anyio.Event()
+
+    async def count(self, request):
+        self.calls.append(current_call())
+        await self.closing.wait()
+        if request == b"abort":
+            current_call().abort(Status.ABORTED)
+
+
+async def pass_on(call, proceed):
+    async def hook(message):
+        await anyio.lowlevel.checkpoint()
+        if message == b"bad":
+            raise GRPCError(Status.DATA_LOSS)
+        return message
+
+    call.on_send(hook)
+    await proceed(call)
+
+
+with_and_without_hooks = pytest.mark.parametrize("interceptors", [[], [pass_on]])
+
+
+@with_and_without_hooks
+async def test_send_nowait_reports_a_full_stream_and_delivers_what_it_accepted(interceptors):
+    room = Room()
+    async with in_memory(room, server_interceptors=interceptors) as (_, _, stub), stub.count(b"") as replies:
+        await until(lambda: room.calls)
+        [call], accepted = room.calls, []
+        for number in range(20):
+            if call.send_nowait(message := PIECE + b"%d" % number, max_queued=100_000):
+                accepted.append(message)
+            await turns(10)
+        assert 2 <= len(accepted) <= (262_144 + 100_000) // len(PIECE) + 1
+        room.closing.set()
+        assert [reply async for reply in replies] == accepted
+        assert call.send_nowait(b"late") is False
+
+
+@with_and_without_hooks
+async def test_offered_and_sent_messages_keep_their_order_and_precede_an_error(interceptors):
+    room, received = Room(), []
+    async with in_memory(room, server_interceptors=interceptors) as (_, _, stub), stub.count(b"abort") as replies:
+        await until(lambda: room.calls)
+        [call] = room.calls
+        assert call.send_nowait(b"1")
+        await call.send_message(b"2")
+        assert all(call.send_nowait(message) for message in (b"3", b"4", b"5"))
+        room.closing.set()
+        with pytest.raises(RpcError, match="ABORTED"):
+            async for reply in replies:
+                received.append(reply)  # noqa: PERF401
+    assert received == [b"1", b"2", b"3", b"4", b"5"]
+
+
+async def test_hook_that_fails_on_an_offered_message_ends_the_call():
+    room = Room()
+    async with in_memory(room, server_interceptors=[pass_on]) as (server, channel, stub), stub.count(b"") as replies:
+        await until(lambda: room.calls)
+        assert room.calls[0].send_nowait(b"bad")
+        with pytest.raises(RpcError, match="DATA_LOSS"):
+            await anext(replies)
+        await assert_no_leaks(server, channel)
+
+
+async def test_send_nowait_is_rejected_in_another_thread():
+    room = Room()
+    async with in_memory(room) as (_, _, stub), stub.count(b""):
+        await until(lambda: room.calls)
+        with pytest.raises(LocalProtocolError, match="thread"):
+            await anyio.to_thread.run_sync(room.calls[0].send_nowait, b"")
