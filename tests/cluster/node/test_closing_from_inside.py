@@ -133,8 +133,11 @@ async def test_handler_can_end_the_run_of_its_node(method, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["drain", "aclose"])
 async def test_raft_event_handler_can_end_the_run_of_its_node(method, tmp_path):
+    opened = anyio.Event()
+
     class Closing(RaftEventHandler):
         async def on_leader_elected(self, leader, term):
+            await opened.wait()
             await getattr(node, method)()
 
     with anyio.fail_after(HANG):
@@ -145,5 +148,6 @@ async def test_raft_event_handler_can_end_the_run_of_its_node(method, tmp_path):
         )
         node.raft.events.add(Closing())
         async with node:
+            opened.set()
             await node.run(signals=())
             assert node.stage is Stage.GONE
