@@ -55,11 +55,6 @@ class HeldStreams:
         """Wait until exactly ``count`` calls have a stream."""
         await until(lambda: len(self.peers) == count)
 
-    @property
-    def connections(self):
-        """The number of connections that the open calls use."""
-        return len({id(peer) for peer in self.peers.values()})
-
 
 @asynccontextmanager
 async def held(stub):

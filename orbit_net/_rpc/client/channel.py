@@ -154,8 +154,8 @@ def transport_for(
     balancing = plan.balancing
     # Most channels have one server, and skip the per-call pick.
     if isinstance(balancing, PickFirst) and pool is None and resolve is None:
-        limit = plan.max_connections
-        make = partial(Subchannel, name=target, settings=settings, random=random, observer=observer, connections=limit)
+        make = partial(Subchannel, name=target, settings=settings, random=random, observer=observer)
+        make = partial(make, max_connections=plan.max_connections)
         if isinstance(resolver, FixedResolver):
             [endpoint, *more] = resolver.endpoints
             [address, *others] = endpoint.addresses

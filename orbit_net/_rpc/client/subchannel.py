@@ -65,7 +65,7 @@ class Subchannel:
         attempt_delay: Seconds between the starts of raced attempts.
         observer: Called with the subchannel after each state change, and in READY when one of several connections
             stops being usable while it has open streams. Must not block.
-        connections: The limit on usable connections.
+        max_connections: The limit on usable connections.
 
     Attributes:
         last_error: Why the last connection attempt failed; None after a success.
@@ -124,7 +124,7 @@ class Subchannel:
         routes: Callable[[], Awaitable[Sequence[Route]]] | None = None,
         attempt_delay: float = 0.25,
         observer: Callable[[Subchannel], None] | None = None,
-        connections: int = 1,
+        max_connections: int = 1,
     ) -> None:
         self.on_change: Callable[[], None] | None = None
         self.observers: tuple[Callable[[Subchannel], None], ...] = () if observer is None else (observer,)
@@ -148,7 +148,7 @@ class Subchannel:
         self._backoff_earliest = 0.0
         self._current: ClientConnection | None = None
         self._extra: tuple[ClientConnection, ...] = ()  # usable, and younger than the current one
-        self._max_connections = connections
+        self._max_connections = max_connections
         self._route_connector = connector
         self._scaling: anyio.CancelScope | None = None
         self._scaling_error: OrbitError | None = None
@@ -282,15 +282,14 @@ class Subchannel:
                 self._serve_queue()
 
     def offer(self, call: PendingCall) -> bool:
-        """Start ``call`` if a stream is free and no call is queued. Return whether it was started."""
-        connection = self.free_connection()
-        if connection is not None:
-            call.begin(connection)
-        return connection is not None
+        """Start ``call`` if a stream is free and no call is queued. Return whether it was started.
 
-    def free_connection(self) -> ClientConnection | None:
-        """Return the connection on which a new call can start now, if there is one."""
-        return None if self._queue else self._oldest_free()
+        :meta private:
+        """
+        if self._queue or (connection := self._oldest_free()) is None:
+            return False
+        call.begin(connection)
+        return True
 
     def _oldest_free(self) -> ClientConnection | None:
         current = self._current
@@ -303,7 +302,10 @@ class Subchannel:
         self._queue.pop(call, None)
 
     def report_timeout(self, call: PendingCall) -> str | None:
-        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text.
+
+        :meta private:
+        """
         if self._current is None or call not in self._queue:
             return None
         if self._shortage is None:

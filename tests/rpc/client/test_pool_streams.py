@@ -203,6 +203,7 @@ async def test_hedged_attempt_gets_another_connection_and_the_call_counts_once()
         assert await site.pool.cleanup_idle_connections(0) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "balancing", [None, RoundRobin(), LeastRequest(), RingHash()], ids=lambda one: type(one).__name__
 )

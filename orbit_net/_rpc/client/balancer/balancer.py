@@ -246,6 +246,11 @@ def _pick_untried(call: PendingCall, backend: Backend, picker: Picker[Backend]) 
     return backend
 
 
+def _has_free_stream(backend: Backend) -> bool:
+    subchannel = backend.subchannel
+    return not subchannel.waiting and any(connection.can_open for connection in subchannel.usable_connections)
+
+
 _EAGER_REBUILD_LIMIT = 256
 """Up to this many backends, the picker is rebuilt after every change."""
 _REBUILD_INTERVAL = 1e-5
@@ -409,11 +414,11 @@ class Balancer:
             return False
         if call.tried and not self.policy.lazy:
             backend = _pick_untried(call, backend, self)
-        if backend.subchannel.free_connection() is None:
+        if not _has_free_stream(backend):
             if self.policy.lazy:
                 backend.subchannel.connect()
                 return False
-            free = [other for other in self.backends.ready if other.subchannel.free_connection() is not None]
+            free = [other for other in self.backends.ready if _has_free_stream(other)]
             if not free:
                 return False
             backend = min(free, key=lambda other: other.active)

@@ -212,7 +212,8 @@ class PooledConnection(CallMaker):
         fails with UNAVAILABLE when it starts. Raises :class:`NetworkError` if the pool is closed.
         """
         endpoint = self._pool.endpoint(self.target)
-        endpoint.ready()
+        if not endpoint.members:
+            endpoint.open()
         member = endpoint.members[-1]
         watcher = PooledCall(self._pool, endpoint, member, cardinality)
         stream = member.channel.request(
