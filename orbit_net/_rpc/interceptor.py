@@ -62,7 +62,7 @@ class Interceptor(Protocol[CallType]):
     """An async callable ``(call, next)`` that wraps a call. See :mod:`orbit_net.interceptor`."""
 
     def __call__(self, call: CallType, next: Callable[[CallType], Awaitable[None]], /) -> Awaitable[None]:  # noqa: A002
-        """Intercept ``call``. Await ``next(call)`` once to proceed, or raise to reject it."""
+        """Intercept ``call``. Await ``next(call)`` to proceed, or raise to reject it."""
 
 
 class _Link(Generic[CallType]):

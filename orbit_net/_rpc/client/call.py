@@ -233,6 +233,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         Raises :class:`RpcError` with UNAVAILABLE if connecting fails, and with DEADLINE_EXCEEDED, without sending
         anything, if the deadline has already passed.
         """
+        await self._open(end=end)
+
+    async def _open(self, *, end: bool = False, request: tuple[Request, bool] | None = None) -> None:
+        """Do what :meth:`send_request` does. Interceptors may send the ``request`` of a unary call, and repeat it."""
         call = self._call
         if call.failure is not None:
             raise call.error()
@@ -248,7 +252,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         elif self._interception is None:
             # Hooks refer to the interceptors' view of the call, which must not keep a dropped call alive.
             view = self._close_when_dropped() if self._server_streaming or not self._owned else self
-            self._interception = Interception(view, call, self._context.timers)
+            self._interception = Interception(view, call, self._context.timers, request)
             await self._interception.run(chain)
         else:
             # The sending and the receiving task both tried to open the call. The first one runs the interceptors.
@@ -390,8 +394,15 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         return True
 
     async def _send_first(self, message: Request, *, end: bool, compress: bool) -> None:
-        await self.send_request()
-        await self.send_message(message, end=end, compress=compress)
+        unary = not (self._client_streaming or self._server_streaming)
+        await self._open(request=(message, compress) if unary else None)
+        if not (unary and self._sent):
+            await self.send_message(message, end=end, compress=compress)
+
+    def _restart(self) -> None:
+        """Discard the failed attempts of a unary call, which an interceptor repeats."""
+        self._call.restart()
+        self._sent = 0
 
     def _encode(self, message: Request, *, compress: bool) -> bytes:
         data = self._context.codec.encode(message, self._request_type)

@@ -6,8 +6,9 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
+from orbit_net._rpc.client.interceptors import chain_of
 from orbit_net._rpc.codec.codec import Codec, content_type_of
-from orbit_net._rpc.interceptor import CallHooks, compose
+from orbit_net._rpc.interceptor import CallHooks
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ class CallContext:
         """Return the context for a call whose own ``credentials`` run before the channel's interceptors."""
         if not callable(credentials):  # not shown: it may be a token
             raise ConfigurationError(f"credentials must be CallCredentials, not {type(credentials).__name__}")
-        return replace(self, chain=compose([credentials], self.chain or (lambda call: call.send())))
+        return replace(self, chain=chain_of([credentials], self.chain))
 
     def aside(self, transport: ClientTransport) -> CallContext:
         """Return a context for internal calls, such as health checks, on the subchannel ``transport``.

@@ -23,7 +23,7 @@ from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.client.connectivity import Changes, Connectivity
 from orbit_net._rpc.client.dialer import Connectors
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
-from orbit_net._rpc.client.interceptors import OutgoingCall
+from orbit_net._rpc.client.interceptors import OutgoingCall, chain_of
 from orbit_net._rpc.client.lifecycle import Call
 from orbit_net._rpc.client.resolver.registry import DnsResolver, FixedResolver, resolver_for
 from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
@@ -33,7 +33,7 @@ from orbit_net._rpc.client.subchannel import Subchannel
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
-from orbit_net._rpc.interceptor import CallHooks, compose
+from orbit_net._rpc.interceptor import CallHooks
 from orbit_net._rpc.transport.address import split_scheme
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net._rpc.transport.redaction import without_credentials
@@ -343,7 +343,7 @@ class Channel(compat.CallMaker, Openable):
             methods=self._methods,
             codec=codec,
             settings=self.settings,
-            chain=compose(interceptors, OutgoingCall.send),
+            chain=chain_of(interceptors),
             hooks=CallHooks(events),
             timers=self.timers,
             retries=self.retries,

@@ -2,32 +2,37 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import anyio
 from grpclib.exceptions import GRPCError
 from grpclib.metadata import Deadline
+from multidict import MultiDict
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
 from orbit_net._rpc.http2.metadata import decode_metadata, replace_metadata
+from orbit_net._rpc.interceptor import Hooks, compose
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConnectError, LocalProtocolError, OrbitError, RpcError
 from orbit_net.status import Status, status_in
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Sequence
     from logging import Logger
 
     from orbit_net._rpc.client.call import ClientStream
     from orbit_net._rpc.client.lifecycle import Call
     from orbit_net._rpc.client.retry.budget import HedgingStats
+    from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.metadata import Metadata
-    from orbit_net._rpc.interceptor import EndHook, MessageHook
+    from orbit_net._rpc.interceptor import EndHook, Interceptor, MessageHook
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.timers import Timers
+
+    Chain = Callable[["OutgoingCall"], Awaitable[None]]
 
 
 @set_module("orbit_net.client")
@@ -35,12 +40,15 @@ class OutgoingCall:
     """A call as client interceptors see it. They may change it until the last one calls ``next``.
 
     Changes after ``await next(call)`` have no effect, except that ``on_send``, ``on_receive`` and ``on_end`` callbacks
-    can still be added.
+    can still be added. A unary call can be repeated: see :meth:`wait_for_status`.
     """
 
-    __slots__ = ("_call", "_metadata", "_stream", "opened", "scope")
+    __slots__ = ("_call", "_metadata", "_request", "_runs", "_stream", "opened", "scope")
 
     def __init__(self, stream: ClientStream[Any, Any], attempt: Call, scope: anyio.CancelScope) -> None:
+        self._request: tuple[Any, bool] | None = None
+        """While the interceptors of a unary call run: its message, and whether to compress it."""
+        self._runs: dict[_Rest, tuple[_Snapshot, _Snapshot]] = {}
         self._stream = stream
         self._call = attempt
         self._metadata: Metadata | None = None
@@ -68,7 +76,7 @@ class OutgoingCall:
     def deadline(self) -> Deadline | None:
         """The call's deadline, which includes the time spent in interceptors.
 
-        Setting it after the call is sent raises :class:`LocalProtocolError`.
+        Setting it after the call is sent raises :class:`LocalProtocolError`. Before a repetition it can be shortened.
         """
         deadline = self._call.deadline
         return None if deadline is None else Deadline.from_timeout(max(0.0, deadline - anyio.current_time()))
@@ -76,7 +84,10 @@ class OutgoingCall:
     @deadline.setter
     def deadline(self, deadline: Deadline) -> None:
         if self.opened:
-            raise LocalProtocolError("the deadline cannot be changed after the call is sent")
+            if not self._may_repeat:
+                raise LocalProtocolError("the deadline cannot be changed after the call is sent")
+            if (current := self.deadline) is not None and remaining(current) <= remaining(deadline):
+                return
         # The call has no timer before it is sent, so the scope enforces the deadline on the interceptors.
         self.scope.deadline = anyio.current_time() + remaining(deadline)
         self._call.set_deadline(self.scope.deadline)
@@ -116,23 +127,142 @@ class OutgoingCall:
         """
         self._stream.on_end(hook)
 
+    async def wait_for_status(self) -> Status | None:
+        """After ``await next(call)``, send the request of a unary call and wait for its status.
+
+        If that is not OK, the interceptor may change :attr:`metadata` and await ``next(call)`` again. So it may after
+        ``next`` has raised UNAVAILABLE. The later interceptors then run again, without what they added before. All
+        attempts share the deadline, and the application gets the result of the last.
+
+        A response message counts as OK. The result is None, without waiting, if the call cannot be repeated: it is a
+        streaming call, or the application opened it with ``send_request()``.
+
+        Example::
+
+            async def refresh(call, next):
+                call.metadata["authorization"] = f"Bearer {tokens.current}"
+                await next(call)
+                if await call.wait_for_status() is Status.UNAUTHENTICATED:
+                    call.metadata["authorization"] = f"Bearer {await tokens.refresh()}"
+                    await next(call)
+        """
+        if not self.opened:
+            raise LocalProtocolError(f"an interceptor waited for the status of {self.method} before it called next()")
+        if self._request is None:
+            return None
+        call, (message, compress) = self._call, self._request
+        try:
+            if not self._stream.sent:
+                await self._stream.send_message(message, compress=compress)
+            while True:
+                stream = await call.connected()
+                if stream.inbox:
+                    return Status.OK
+                if not stream.ended and stream.failure is None:
+                    await stream.arrival()
+                elif not await call.retry(stream):
+                    return call.status
+        except RpcError:
+            if call.failure is None:  # a hook has raised it
+                raise
+            return call.status
+
+    @property
+    def _may_repeat(self) -> bool:
+        return self._request is not None and self._call.status not in (None, Status.OK)
+
+    def _check_repetition(self) -> None:
+        if not self._may_repeat:
+            raise LocalProtocolError(
+                f"an interceptor called next() more than once for {self.method}; only a unary call can be repeated, "
+                "after 'await call.wait_for_status()' has returned an error status"
+            )
+
     async def send(self) -> None:
         """Send the request headers: the interceptor chain's last step.
 
-        Raises :class:`LocalProtocolError` if they were already sent.
+        Raises :class:`LocalProtocolError` if they were already sent, unless a unary call has failed since.
         """
         if self.opened:
-            raise LocalProtocolError(
-                f"an interceptor called next() more than once for {self.method}; use a retry policy"
-            )
+            self._check_repetition()
+            self._stream._restart()  # noqa: SLF001
         # Re-encode only if an interceptor accessed the metadata.
         if self._metadata is not None:
             self._call.set_fields(replace_metadata(self._call.fields, self._metadata))
         self.opened = True
         await self._stream.start_request()
 
+    def _snapshot(self) -> _Snapshot:
+        hooks = self._stream._hooks.own  # noqa: SLF001
+        return _Snapshot(
+            self._call.fields if self._metadata is None else (),
+            () if self._metadata is None else tuple(self._metadata.items()),
+            (0, 0, 0) if hooks is None else (len(hooks.sending), len(hooks.receiving), len(hooks.ending)),
+        )
+
+    def _undo(self, before: _Snapshot, after: _Snapshot) -> None:
+        """Take back what the interceptors between two snapshots did, unless another has changed it since."""
+        self._runs.clear()  # those of later interceptors, which this includes
+        if self._metadata is not None:
+            old, new = before.metadata(), after.metadata()
+            for key in {*old, *new}:
+                if old.getall(key, []) != new.getall(key, []) == self._metadata.getall(key, []):
+                    self._metadata.popall(key, None)
+                    self._metadata.extend([(key, value) for value in old.getall(key, [])])
+        hooks = self._stream._hooks.own  # noqa: SLF001
+        if hooks is not None:
+            sending, receiving, ending = map(slice, before.hooks, after.hooks)
+            finished = Hooks()
+            finished.ending = hooks.ending[ending]
+            del hooks.sending[sending], hooks.receiving[receiving], hooks.ending[ending]
+            finished.ended(*self._stream._ending())  # noqa: SLF001
+
     def __repr__(self) -> str:
         return f"<OutgoingCall {self.method} {'sent' if self.opened else 'new'}>"
+
+
+class _Snapshot(NamedTuple):
+    """The metadata of a call, still encoded or as pairs, and the numbers of its three kinds of hooks."""
+
+    fields: Sequence[Field]
+    pairs: tuple[tuple[str, Any], ...]
+    hooks: tuple[int, int, int]
+
+    def metadata(self) -> Metadata:
+        return MultiDict(self.pairs) if self.pairs else decode_metadata(self.fields)
+
+
+class _Rest:
+    """The ``next`` of an interceptor that others follow. Before they run again, it undoes their previous run."""
+
+    __slots__ = ("_chain",)
+
+    def __init__(self, chain: Chain) -> None:
+        self._chain = chain
+
+    def __call__(self, call: OutgoingCall) -> Awaitable[None]:
+        # An interceptor may pass on a wrapper of its own.
+        repeatable = type(call) is OutgoingCall and call._request is not None  # noqa: SLF001
+        return self._run(call) if repeatable else self._chain(call)
+
+    async def _run(self, call: OutgoingCall) -> None:
+        previous = call._runs.get(self)  # noqa: SLF001
+        if previous is not None and call.opened:
+            call._check_repetition()  # noqa: SLF001
+            call._undo(*previous)  # noqa: SLF001
+        before = call._snapshot()  # noqa: SLF001
+        try:
+            await self._chain(call)
+        finally:
+            call._runs[self] = before, call._snapshot()  # noqa: SLF001
+
+
+def chain_of(interceptors: Sequence[Interceptor[OutgoingCall]], rest: Chain | None = None) -> Chain | None:
+    """Chain client interceptors, in front of the chain ``rest`` if there is one. None for no chain at all."""
+    compose(interceptors, OutgoingCall.send)  # validates them
+    for interceptor in reversed(interceptors):
+        rest = compose([interceptor], OutgoingCall.send if rest is None else _Rest(rest))
+    return rest
 
 
 class Interception:
@@ -144,15 +274,18 @@ class Interception:
 
     __slots__ = ("_call", "_changed", "_deadline", "_done", "_outgoing", "_timers")
 
-    def __init__(self, stream: ClientStream[Any, Any], call: Call, timers: Timers) -> None:
+    def __init__(
+        self, stream: ClientStream[Any, Any], call: Call, timers: Timers, request: tuple[Any, bool] | None
+    ) -> None:
         self._call = call
         self._outgoing = OutgoingCall(stream, call, timers.new_scope())
+        self._outgoing._request = request  # noqa: SLF001
         self._timers = timers
         self._deadline = call.deadline
         self._done = False
         self._changed = Signal()
 
-    async def run(self, chain: Callable[[OutgoingCall], Awaitable[None]]) -> None:
+    async def run(self, chain: Chain) -> None:
         """Run the chain. If it does not open the call, fail the call and raise its error."""
         call, outgoing = self._call, self._outgoing
         # A channel timer is cheaper than a deadline on the scope, which costs 50 % more.
@@ -176,6 +309,7 @@ class Interception:
             del refusal  # avoid a reference cycle with this frame
             if timer is not None:
                 self._timers.cancel(timer)
+            outgoing._request = None  # noqa: SLF001
             self._done = True
             self._changed.set()
         if outgoing.scope.cancelled_caught:

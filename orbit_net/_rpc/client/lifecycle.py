@@ -12,6 +12,7 @@ fields, and changes them only through methods.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from enum import IntEnum
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
@@ -54,7 +55,7 @@ if TYPE_CHECKING:
 
 
 class CallState(IntEnum):
-    """State of a :class:`Call`. From FAILED on the call has ended: no attempt starts, and the state only increases."""
+    """State of a :class:`Call`. From FAILED on the call has ended: only a restart starts another attempt."""
 
     IDLE = 0
     """No attempt is in progress. The next operation starts one."""
@@ -110,6 +111,7 @@ class Call:
     _waiters = 0
     _more = False  # a message follows the headers immediately
     _corked = False
+    _admitted = False  # by its watcher
     _unflushed: ClientConnection | None = None  # has headers that were queued while corked
 
     def __init__(
@@ -158,6 +160,13 @@ class Call:
     def closed(self) -> bool:
         """Whether :meth:`close` was called."""
         return self.state is _CLOSED
+
+    @property
+    def status(self) -> Status | None:
+        """The status of the call or of its current attempt; None while that is open or has a message to read."""
+        if self.stream is not None and self.stream.inbox:
+            return None
+        return final_status(self.stream, self.failure, self._attempt_deadline)
 
     # --- before the first attempt ----------------------------------------------------------------
 
@@ -215,9 +224,12 @@ class Call:
 
     def _admit(self, watcher: Watcher) -> None:
         """Report the start to ``watcher``, and raise if it rejects the call. Switch a pooled call to its pool."""
+        if self._admitted:
+            return
         if (rejection := watcher.begun()) is not None:
             self._watcher = None
-            raise self.error(rejection)
+            raise self.error(replace(rejection, urgent=True))  # final: see restart()
+        self._admitted = True
         if (pooled := self.pooled) is not None:
             self._source = pooled
             if (retries := pooled.retries) is not self._retries:
@@ -389,6 +401,27 @@ class Call:
             return False
         await self.connected()
         return True
+
+    def restart(self) -> None:
+        """Return to IDLE after the last attempt has failed, so that an interceptor can :meth:`start` the call again.
+
+        Raises the call's error if it has expired, or was cancelled or rejected locally.
+        """
+        if self.failure is not None and (self.failure.urgent or self.closed):
+            raise self.error()
+        if self.stream is not None:
+            self.stream.release()
+        self.state, self.stream, self.failure, self._cause = _IDLE, None, None, None
+        self.replay.commit()
+        self.replay = ReplayBuffer(self._retries.budget)
+        self._retries_used().previous += 1
+        if self._timer is not None:
+            self._timers.cancel(self._timer)
+        if self._attempt_timeout is not None:
+            self._attempt_timeout.stop()
+        if self.hedging is not None:
+            self._source = self._source.transport  # type: ignore[attr-defined]
+            self._hedge()
 
     def may_retry(self, stream: AttemptStream) -> bool:
         """Return whether the status with which ``stream`` ended allows another attempt."""

@@ -369,6 +369,11 @@ class HedgedCall:
         """The transport's last connection error."""
         return self._transport.last_error
 
+    @property
+    def transport(self) -> ClientTransport:
+        """The transport of the attempts."""
+        return self._transport
+
     def submit(self, call: Call) -> None:
         """Start the first attempt or, on later calls, review those in flight."""
         self._call = call
