@@ -202,7 +202,7 @@ class Connection:
         chance: Jitter for the maximum age, from -1 to 1.
         began: The event loop time when the TLS handshake started.
         on_request: Called with each new stream, on a server. Must not block.
-        on_change: Called when SETTINGS or GOAWAY arrive, a stream is released or the connection ends. Must not block.
+        on_change: Called when SETTINGS or GOAWAY arrive, a stream is freed or the connection ends. Must not block.
     """
 
     def __init__(
@@ -456,6 +456,7 @@ class Connection:
 
     async def _read(self, upkeep: ConnectionTimers) -> None:
         receive, wire, writer = self._transport.receive, self.wire, self.writer
+        state, peer = wire.state, wire.peer
         measured, current_time = upkeep if upkeep.estimator is not None else None, clock()
         while True:
             try:
@@ -475,9 +476,12 @@ class Connection:
             wire.tick(now)
             if upkeep.dormant:
                 upkeep.nudge()
+            was_full = state.open_streams >= peer.max_concurrent_streams
             events = wire.receive_data(data)
             if events:
                 self.dispatch(events)
+            if was_full and state.can_open:  # a stream that has closed is free, although its call still holds it
+                self.notify_owner()
             if measured is not None:
                 measured.on_received(len(data), now)
             if wire.outbox.pending:

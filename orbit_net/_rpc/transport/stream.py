@@ -328,8 +328,10 @@ class Stream:
 
     def reset(self, error_code: int) -> None:
         """Reset the stream with RST_STREAM."""
-        self.connection.wire.reset_stream(self.id, error_code)
-        self.connection.wake_writer()
+        connection = self.connection
+        connection.wire.reset_stream(self.id, error_code)
+        connection.wake_writer()
+        connection.notify_owner()  # a queued call may take its place
 
     def release(self) -> None:
         """Release the stream after its call has ended, resetting it if it is open, and wake its waiters. Idempotent."""

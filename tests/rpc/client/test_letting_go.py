@@ -12,6 +12,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net.errors import RpcError
 from orbit_net.interceptors import CallLogging
+from orbit_net.server import ServerSettings
 from orbit_net.status import Status
 from support.echo import Echo
 from support.memory import in_memory
@@ -240,3 +241,21 @@ async def test_call_dropped_after_its_channel_has_closed_reports_its_end():
     del call
     await until(lambda: ends)
     assert ends == [Status.UNAVAILABLE]
+
+
+@pytest.mark.parametrize("expires", [False, True])
+async def test_ended_call_frees_its_stream_for_a_queued_call_before_it_is_closed(expires):
+    async with (
+        in_memory(settings=ServerSettings(max_concurrent_streams=1)) as (_, _, stub),
+        stub.chat(timeout=2 if expires else None) as call,
+        anyio.create_task_group() as tasks,
+    ):
+        await call.send_message(b"x")
+        await call.recv_message()
+        tasks.start_soon(stub.unary, b"queued")
+        await anyio.sleep(1)
+        if not expires:
+            await call.end()
+        await anyio.sleep(2)
+        assert stub.channel.subchannel.waiting == 0
+        await call.aclose()
