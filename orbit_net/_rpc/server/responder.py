@@ -196,7 +196,7 @@ class Responder(Hooked, Generic[Reply]):
         a :meth:`send_message` is waiting. Any task of the event loop may call it. Interceptors see the message a moment
         later, so do not change it afterwards. Raises :class:`EncodeError` if it does not match its type.
         """
-        if not self._context.timers.is_home():
+        if not self._context.timers._is_home():  # noqa: SLF001
             raise LocalProtocolError("send_nowait() must be called in the thread of the server's event loop")
         offers, senders = self._offers, self._senders
         queued = self._stream.queued_bytes + (0 if offers is None else offers.size)

@@ -86,7 +86,7 @@ class Timers:
                 self._schedule(when)
         return timer
 
-    def is_home(self) -> bool:
+    def _is_home(self) -> bool:
         """Return whether the caller is on the event loop that runs these timers, or none runs them yet."""
         return self._backend is None or self._backend.is_here()
 

@@ -99,8 +99,8 @@ def test_handlers_cancelled_by_the_end_of_the_loop_log_nothing(loop, told, caplo
 
     async def main():
         stub = EchoStub(await ChannelFor([Patient()], codec=RawCodec()).open())
-        for _ in range(20):
-            call = stub.chat()
+        calls = [stub.chat() for _ in range(20)]
+        for call in calls:
             await call.__aenter__()
             await call.send_request()
         while len(begun) < 20:
