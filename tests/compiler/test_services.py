@@ -120,7 +120,7 @@ def test_service_base_methods_are_annotated_by_cardinality(
 ) -> None:
     base, item, money = services.ShopBase, shop.Item, load("acme.common").Money
     assert _hints(base.find) == {"request": item, "return": item}
-    assert _hints(base.list_offers) == {"request": item, "return": AsyncIterator[shop.ItemOffer]}
+    assert _hints(base.list_offers) == {"request": item, "return": Awaitable[None] | AsyncIterator[shop.ItemOffer]}
     assert _hints(base.sum_up) == {"requests": AsyncIterator[item], "return": shop.Receipt}
     assert _hints(base.haggle) == {
         "stream": ServerStream[shop.ItemOfferCondition, money],

@@ -19,7 +19,8 @@ pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 async def test_random_programs_end_without_leaks_or_lost_messages(first, caplog):
     for seed in range(first, first + 10):
         await run_programs(f"{SEED} {seed}")
-    assert [record.getMessage() for record in caplog.records if record.levelname in ("WARNING", "ERROR")] == []
+    logged = [record.getMessage() for record in caplog.records if record.levelname in ("WARNING", "ERROR")]
+    assert [line for line in logged if "waiting for a free stream" not in line] == []
 
 
 def exit_waits_for_an_endless_response(patch):

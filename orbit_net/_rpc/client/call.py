@@ -11,7 +11,7 @@ from collections.abc import AsyncIterable, Generator
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -596,12 +596,12 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if type(data) is CompressedMessage:
             data = self._decompress(data, stream)
         try:
-            message = self._context.codec.decode(data, self._reply_type)
+            message: Reply = self._context.codec.decode(data, self._reply_type)
         except CodecError as error:
             raise self._call.error(Failure(*decode_failure(f"the reply of {self.method}", error)), error) from error
         if self._hooks.sees_messages:
             message = await self._hooks.received(message)
-        return cast("Reply", message)
+        return message
 
     def _decompress(self, data: bytes, stream: AttemptStream) -> bytes:
         """Decompress a message in the application's task, so that the connection's reader is not held up."""

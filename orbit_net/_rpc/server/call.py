@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from dataclasses import replace
 from functools import cache
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -135,7 +135,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     """Uncompressed size in bytes of the last message received."""
 
     def __init__(self, context: ServerContext, stream: CallStream, head: RequestHead) -> None:
-        handler = cast("Handler", head.handler)
+        handler: Any = head.handler
         self._client_streaming, self._server_streaming = handler.cardinality._value_
         self._context = context
         self._hooks = context.hooks

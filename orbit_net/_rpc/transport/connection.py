@@ -116,7 +116,7 @@ class EventDispatcher:
     def _ended(self, stream: Stream) -> None:
         stream.ended = True
         stream.wake()
-        if self._client:
+        if self._client and stream._room is not None:  # noqa: SLF001 - saves a function call per RPC
             stream.make_room()  # the response is complete: unblock the request's senders
 
     def _headers(self, event: HeadersReceived) -> None:

@@ -337,8 +337,9 @@ class Stream:
         """Release the stream after its call has ended, resetting it if it is open, and wake its waiters. Idempotent."""
         if not self.released:
             self.released = True
-            self.wake()
-            self.make_room()
+            if self._waiter is not None or self._room is not None:  # hot path: usually no task waits
+                self.wake()
+                self.make_room()
             if self.watcher is not None:
                 self.watcher.released(self)
             self.connection.release(self)

@@ -1,6 +1,7 @@
 """Handlers that publish: ``send_message`` instead of ``yield``, scopes around ``yield``, and ``send_nowait``."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import anyio
 import pytest
@@ -181,5 +182,5 @@ async def test_send_nowait_is_rejected_in_another_thread():
     room = Room()
     async with in_memory(room) as (_, _, stub), stub.count(b""):
         await until(lambda: room.calls)
-        with pytest.raises(LocalProtocolError, match="thread"):
-            await anyio.to_thread.run_sync(room.calls[0].send_nowait, b"")
+        with ThreadPoolExecutor() as pool, pytest.raises(LocalProtocolError, match="thread"):
+            pool.submit(room.calls[0].send_nowait, b"").result()
