@@ -14,6 +14,7 @@ from orbit_net.compiler.inputs import find_inputs  # noqa: E402
 
 EXAMPLE = ROOT / "docs" / "examples" / "greeter"
 LIBRARY = ROOT / "docs" / "examples" / "library"
+CHAT = ROOT / "docs" / "examples" / "chat"
 CODEC = ROOT / "tests" / "rpc/codec" / "protos"
 CODEC_OUT = ROOT / "tests" / "support" / "everything"
 WELL_KNOWN = [f"google/protobuf/{name}.proto" for name in ("api", "empty", "field_mask", "struct")]
@@ -37,6 +38,7 @@ if __name__ == "__main__":
         _generate(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune", *WELL_KNOWN)
         or _generate(EXAMPLE, EXAMPLE / "generated")
         or _generate(LIBRARY, LIBRARY / "generated")
+        or _generate(CHAT, CHAT / "generated")
         or _generate(CODEC, CODEC_OUT)
         or _describe("everything/v1/everything.proto", CODEC_OUT / "everything.binpb")
     )

@@ -27,6 +27,8 @@ LOGGED = {
 """The warnings that a program provokes: Raft nodes that lose their leader, and retries. The others log nothing."""
 RUN = "anyio.run(main)"
 TRIO = 'anyio.run(main, backend="trio")'
+RUNS = sorted({*zip(EXAMPLES, cycle([RUN, TRIO]), strict=False), ("chat/room.py", RUN), ("chat/room.py", TRIO)})
+"""The chat room runs on both loops, because they cancel its handlers differently."""
 
 
 @pytest.fixture
@@ -36,7 +38,7 @@ def folder(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "run"), list(zip(EXAMPLES, cycle([RUN, TRIO]), strict=False)), ids=list(EXAMPLES))
+@pytest.mark.parametrize(("name", "run"), RUNS, ids={RUN: "asyncio", TRIO: "trio"}.get)
 def test_example_program_prints_its_documented_output(name, run, folder):
     program = folder / name
     text = program.read_text("utf-8")
@@ -64,7 +66,7 @@ def test_every_example_program_is_listed_in_the_docs():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["greeter", "library"])
+@pytest.mark.parametrize("name", ["chat", "greeter", "library"])
 def test_generated_code_of_the_examples_is_up_to_date(name, capsys):
     folder = FOLDER / name
     command = ["gen", f"--proto-path={folder}", f"--out={folder / 'generated'}", "--check"]
