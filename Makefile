@@ -50,7 +50,7 @@ NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 -
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
 
 .PHONY: help demo gen test lint types docs build clean test-all slow floods costs mutants wallets pure interop grpcio conformance \
-	connect-conformance web-clients web-channel windows chaos administer grpcio-pure flaky stalls coverage bench profile release lock node-tools go-programs
+	connect-conformance web-clients web-channel windows chaos administer soak grpcio-pure flaky stalls coverage bench profile release lock node-tools go-programs
 
 help:
 	@sed -n -e 's/^## //p' -e 's/^\([a-z%-]*\):.*## /  \1	/p' Makefile | sed 's/%/NAME/' | expand -t 23
@@ -178,6 +178,10 @@ chaos: .venv-full/installed ## partition, pause, kill and corrupt clusters of re
 administer: SECONDS = 300
 administer: .venv-full/installed ## mix the runbook's procedures with kills, on real processes under load: SEED=n SECONDS=n
 	$(BIN)/python scripts/administer.py --seed $(SEED) --seconds $(SECONDS)
+
+soak: SECONDS = 180
+soak: .venv-full/installed ## let 1,000 subscribers come and go while a tenth never read, also with grpcio, on Linux: SEED=n SECONDS=n
+	$(BIN)/python scripts/soak_streams.py --seed $(SEED) --seconds $(SECONDS)
 
 flaky: .venv-full/installed ## repeat the suite under CPU load while its processes are paused at random: RUNS=n SEED=n
 	$(BIN)/python scripts/flaky $(or $(RUNS),3) --seed $(SEED) --keep .flaky
