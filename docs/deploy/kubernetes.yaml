@@ -59,7 +59,7 @@ spec:
       port: 50051
       targetPort: grpc
 ---
-# Keep a majority during voluntary disruptions.
+# Keep a majority during voluntary disruptions. A pod that is catching up with Raft counts as unavailable.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

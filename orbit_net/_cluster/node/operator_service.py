@@ -10,6 +10,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.auth.member_gate import check_authorized, is_member
+from orbit_net._cluster.node.raft_probe import quorum_warning
 from orbit_net._cluster.node.report import report_of
 from orbit_net.errors import StorageError, TransactionRefused
 from orbit_net.proto.orbit.node import (
@@ -133,10 +134,13 @@ class OperatorService(OperatorServiceBase):
         return ResolveTransactionResponse(actors=actors)
 
     async def drain(self, request: DrainRequest) -> DrainResponse:
-        """Start a graceful shutdown, as SIGTERM does."""
+        """Start a graceful shutdown, as SIGTERM does. The response warns if Raft has no quorum without this node."""
         self.check(changes=True)
-        self._leave()
-        return DrainResponse()
+        try:
+            warning = await quorum_warning(self._parts)
+        finally:
+            self._leave()  # also if the caller's deadline is shorter than the check
+        return DrainResponse(warnings=[] if warning is None else [warning])
 
 
 def _open(

@@ -331,9 +331,10 @@ class OrbitNode(Openable):
                 _log.info("%s has stopped", self.node_id, extra={"node": str(self.node_id)})
 
     async def wait_ready(self) -> None:
-        """Wait until the node has joined the actor directory and, if Raft is enabled, a leader is known.
+        """Wait until the node has joined the actor directory and, if Raft is enabled, has caught up with the leader.
 
-        This does not wait for a state store that is down or rejected, although the health service ``readiness`` does.
+        This does not wait for a state store that is down or rejected, or for the promotion of a learner, although the
+        health service ``readiness`` does.
         """
         self._check()
         await self._readiness.wait_ready()
@@ -389,7 +390,8 @@ class OrbitNode(Openable):
 
         Returns when no call is open; exiting the node's ``async with`` block then stops its remaining components. The
         shutdown continues if this call is cancelled. In one of the node's handlers, this returns when the other calls
-        have finished. In one of its actors, it only starts the shutdown.
+        have finished. In one of its actors, it only starts the shutdown. If Raft has no quorum without this node, a
+        warning is logged first.
         """
         self._check()
         self.leave()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from enum import Enum
+from functools import partial
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final
@@ -11,6 +12,9 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._cluster.node.catch_up import CatchUp
+from orbit_net._cluster.node.raft_probe import RaftProbe
+from orbit_net._cluster.raft.consensus import position
 from orbit_net.health import OVERALL, HealthRegistry, ServingStatus
 from orbit_net.raft import RaftEventHandler
 
@@ -28,13 +32,15 @@ _log: Final = logging.getLogger("orbit_net.node")
 LIVENESS: Final = "liveness"
 """The health service name that is SERVING unless the node needs a restart."""
 READINESS: Final = "readiness"
-"""The health service name that is SERVING while the node can handle requests."""
+"""The health service name that is SERVING while the node can handle requests and another node may be stopped."""
 
 _POLL: Final = 1.0
 """Seconds between polls for conditions that raise no event: a lost lease, a failed log."""
 
 _ELECTIONS: Final = 10
 """Election timeouts without a leader before the node is not ready. A busy machine may need several."""
+
+_LEARNER: Final = "the node is a Raft learner, so its vote does not count: promote it to a voter"
 
 
 class Stage(Enum):
@@ -68,6 +74,9 @@ class Readiness:
     has failed is not alive. A normal election does not affect readiness: it affects all nodes together, so
     health-checking clients would have no backend left. For the same reason, neither does a brief outage of the state
     store.
+
+    With Raft, a ready node can take the place of another in the quorum: it has caught up, and its vote counts. A
+    learner that has caught up serves like any node, so only the name ``readiness`` reports it as NOT_SERVING.
     """
 
     def __init__(
@@ -78,12 +87,16 @@ class Readiness:
         """The reason to report while the node is not a member of its Raft cluster."""
         self._parts = parts
         self._registry = registry
-        self._names = (READINESS, OVERALL, "orbit", *services)
+        self._names = (OVERALL, "orbit", *services)
         self._leader_changed = leader_changed
         self._changed = Signal()
         self._last: list[str] | None = None
         self._leader_timeout = _ELECTIONS * parts.config.raft.election_timeout[1]
         self._led_at = -inf
+        self.catch_up: CatchUp | None = None
+        if parts.raft is not None:
+            self._probe = RaftProbe(parts, parts.raft)
+            self.catch_up = CatchUp(partial(position, parts.raft), self._probe.leader_log)
         self.update()
 
     def enter(self, stage: Stage) -> None:
@@ -97,9 +110,10 @@ class Readiness:
         if bool(reasons) != bool(self._last) and self._last is not None:
             self._log_change(reasons)
         self._last = reasons
-        ready = ServingStatus.NOT_SERVING if reasons else ServingStatus.SERVING
+        self._registry.set(READINESS, ServingStatus.NOT_SERVING if reasons else ServingStatus.SERVING)
+        serving = ServingStatus.SERVING if reasons in ([], [_LEARNER]) else ServingStatus.NOT_SERVING
         for name in self._names:
-            self._registry.set(name, ready)
+            self._registry.set(name, serving)
         alive = self.failure() is None
         self._registry.set(LIVENESS, ServingStatus.SERVING if alive else ServingStatus.NOT_SERVING)
         self._changed.set()
@@ -117,6 +131,9 @@ class Readiness:
         guard, found = self._parts.store.guard, self._own_reasons()
         if guard is not None and (reason := guard.health.not_ready) is not None:
             found.append(reason)
+        raft = self._parts.raft
+        if raft is not None and self.stage is Stage.SERVING and position(raft).is_learner:
+            found.append(_LEARNER)
         return found
 
     def _own_reasons(self) -> list[str]:
@@ -126,11 +143,18 @@ class Readiness:
         found = [str(failure)] if failure is not None else []
         if self.removed is not None:
             found.append(self.removed)
-        elif raft is not None and self._is_leaderless(raft):
-            found.append("Raft has no known leader")
+        elif raft is not None and (reason := self._raft_reason(raft)) is not None:
+            found.append(reason)
         if trouble := self._parts.directory.trouble:
             found.append(trouble)
         return found or (["the node is starting"] if self.stage is Stage.STARTING else [])
+
+    def _raft_reason(self, raft: RaftConsensus) -> str | None:
+        assert self.catch_up is not None
+        if self._is_leaderless(raft):
+            self.catch_up.reset()  # the others may be committing without this node
+            return "Raft has no known leader"
+        return self.catch_up.reason()
 
     def _is_leaderless(self, raft: RaftConsensus) -> bool:
         now = monotonic()
@@ -145,13 +169,20 @@ class Readiness:
 
     async def run(self) -> None:
         """Update the status periodically and whenever the leader changes."""
-        while True:
-            self.update()
-            with anyio.move_on_after(_POLL):
-                await self._leader_changed.wait()
+        async with anyio.create_task_group() as tasks:
+            if self.catch_up is not None:
+                tasks.start_soon(self._follow_leader, self.catch_up)
+            while True:
+                self.update()
+                with anyio.move_on_after(_POLL):
+                    await self._leader_changed.wait()
+
+    async def _follow_leader(self, catch_up: CatchUp) -> None:
+        async with self._probe.channels:
+            await catch_up.run(self.update)
 
     async def wait_ready(self) -> None:
-        """Wait until the node is ready, whatever the health of its state store."""
+        """Wait until the node is ready, whatever the health of its state store, and even as a learner."""
         while self._own_reasons():
             await self._changed.wait()
 

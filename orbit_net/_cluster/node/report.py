@@ -63,7 +63,7 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         degraded=parts.homes.degraded() + ([] if guard is None else guard.health.degraded()),
         warnings=parts.unhosted.warnings() + ([] if guard is None else guard.health.warnings()),
         store=None if guard is None or not guard.is_active else _store(guard),
-        raft=None if parts.raft is None else _raft(parts.raft),
+        raft=None if parts.raft is None else _raft(parts.raft, readiness),
         members=_members(parts),
         links=_links(counted["grpc.client.call.duration"], links),
         methods=_methods(counted["grpc.server.call.duration"]),
@@ -83,7 +83,7 @@ def _store(guard: StoreGuard) -> StoreReport:
     )
 
 
-def _raft(raft: RaftConsensus) -> RaftReport | None:
+def _raft(raft: RaftConsensus, readiness: Readiness) -> RaftReport | None:
     try:
         status = raft.status()
     except ConfigurationError:  # Raft has not loaded its log yet
@@ -98,6 +98,7 @@ def _raft(raft: RaftConsensus) -> RaftReport | None:
         last_index=status.last_index,
         commit_index=status.commit,
         applied_index=status.applied,
+        catching_up=readiness.catch_up is not None and not readiness.catch_up.is_done,
         members=[
             RaftMemberReport(
                 node_id=NodeId.parse(name).key, votes=name in membership.voters, match_index=matches.get(name, 0)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._cluster.node.peer_probe import peer_statuses
+from orbit_net._cluster.node.raft_probe import quorum_warning
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net.errors import OrbitError, ProposalDropped
 from orbit_net.model import NodeStatus
@@ -37,10 +38,10 @@ _LAST_CALLS: Final = 0.1
 class Shutdown:
     """Shuts a node down without losing calls or state, in the order that Orbit-RS documents.
 
-    First the node reports NOT_SERVING, so that no new clients arrive. Raft leadership and actors then move to other
-    nodes, which needs the server and the directory. The node stays up for peers that are shutting down too, because
-    their ``on_deactivate`` may need its Raft vote or its participants. Finally the open calls finish. A step that fails
-    or times out is logged and skipped.
+    First the node reports NOT_SERVING, so that no new clients arrive, and warns if Raft has no quorum without it.
+    Raft leadership and actors then move to other nodes, which needs the server and the directory. The node stays up for
+    peers that are shutting down too, because their ``on_deactivate`` may need its Raft vote or its participants.
+    Finally the open calls finish. A step that fails or times out is logged and skipped.
     """
 
     def __init__(self, parts: NodeParts, server: Server, readiness: Readiness) -> None:
@@ -56,8 +57,12 @@ class Shutdown:
         _log.info("%s is shutting down: reporting NOT_SERVING", self._parts.node_id)
         try:
             with anyio.CancelScope() as self._scope:
+                noticed = anyio.current_time() + limits.notice
+                if (warning := await quorum_warning(self._parts)) is not None:
+                    node = self._parts.node_id
+                    _log.warning("%s is shutting down: %s", node, warning, extra={"node": str(node)})
                 if limits.notice:
-                    await self._step("notice", inf, lambda: anyio.sleep(limits.notice))
+                    await self._step("notice", inf, lambda: anyio.sleep_until(noticed))
                 self._parts.actors.status = NodeStatus.DRAINING  # from now on, peers that shut down wait for this node
                 if self._parts.raft is not None:
                     await self._step("leadership", limits.leadership, self._hand_over_leadership)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import anyio
 from anyio import to_thread
@@ -473,7 +473,40 @@ class RaftConsensus(Openable):
         return f"<RaftConsensus {self.node_id}: {what}>"
 
 
-# --- for the key space; not public ---------------------------------------------------------------
+# --- for the key space and the node; not public --------------------------------------------------
+
+
+class Position(NamedTuple):
+    """A node's own progress in Raft.
+
+    Attributes:
+        applied: The last index that is durable here and that the state machine has applied.
+        has_leader: Whether a leader is known.
+        is_admitted: False while the node started with an empty log and does not count towards a quorum yet.
+        is_learner: Whether it is a member without a vote.
+        can_commit: False if the leader, or too many members for a majority, persist no log.
+    """
+
+    applied: int = 0
+    has_leader: bool = False
+    is_admitted: bool = False
+    is_learner: bool = False
+    can_commit: bool = True
+
+
+def position(consensus: RaftConsensus) -> Position:
+    """Return a node's own progress, also before it has started."""
+    driver = consensus._driver  # noqa: SLF001
+    if driver is None:
+        return Position()
+    core = driver.core
+    return Position(
+        applied=min(driver.applied, core.log.stable),
+        has_leader=core.leader is not None and not driver.stopped,
+        is_admitted=not core.newcomer,
+        is_learner=core.id in core.log.membership.learners,
+        can_commit=core.promises.possible(core.log.membership) and core.leader not in core.promises.logless,
+    )
 
 
 def check_running(consensus: RaftConsensus) -> None:

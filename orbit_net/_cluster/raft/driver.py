@@ -391,6 +391,11 @@ class Driver:
     # --- state -----------------------------------------------------------------------------------
 
     @property
+    def applied(self) -> int:
+        """The last index that the state machine has applied. The core's is ahead of it while a batch is queued."""
+        return self._applier.index
+
+    @property
     def is_leader(self) -> bool:
         """Whether this node believes it is the leader."""
         return not self.stopped and self.core.role is Role.LEADER

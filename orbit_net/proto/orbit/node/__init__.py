@@ -141,7 +141,10 @@ class DrainRequest(_pb.Message, name="orbit.node.DrainRequest", pool=default_mes
 
 @dataclass(eq=False, repr=False)
 class DrainResponse(_pb.Message, name="orbit.node.DrainResponse", pool=default_message_pool):
-    """It does."""
+    """The node has started to shut down."""
+
+    warnings: "list[str]" = _pb.field(1, "string", repeated=True)
+    """Harm that the shutdown does to the cluster, such as the loss of Raft's quorum."""
 
 
 @dataclass(eq=False, repr=False)
@@ -493,6 +496,9 @@ class RaftReport(_pb.Message, name="orbit.node.RaftReport", pool=default_message
 
     members: "list[RaftMemberReport]" = _pb.field(7, "message", repeated=True)
     """The members, and, of a leader, how far each has followed."""
+
+    catching_up: "bool" = _pb.field(8, "bool")
+    """Whether the node has yet to catch up with the leader. Releases up to 0.3.0 do not set it."""
 
 
 @dataclass(eq=False, repr=False)
