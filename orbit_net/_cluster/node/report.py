@@ -80,6 +80,7 @@ def _store(guard: StoreGuard) -> StoreReport:
         recorded=claim.is_recorded,
         serving=claim.is_serving,
         health=guard.health.condition,
+        withdrawn_types=sorted(guard.health.withdrawn),
     )
 
 

@@ -408,6 +408,8 @@ class StoreHealth:
         """``unchecked``, or the ``outcome`` of the last ``StoreChecked``."""
         self.not_ready: str | None = None
         """Why the store makes the node unready: it is wrong, has never worked, or has been failing for long."""
+        self.withdrawn: frozenset[str] = frozenset()
+        """The durable actor types that the node leaves to its peers."""
         self._node = node
         self._problem: str | None = None
         self._failing_since = -inf

@@ -631,6 +631,9 @@ class StoreReport(_pb.Message, name="orbit.node.StoreReport", pool=default_messa
     health: "str" = _pb.field(5, "string")
     """`unchecked`, `ok`, `unavailable`, `unwritable` or `wrong_store`."""
 
+    withdrawn_types: "list[str]" = _pb.field(6, "string", repeated=True)
+    """The durable actor types that the node leaves to its peers, because of its store."""
+
 
 @dataclass(eq=False, repr=False)
 class TransactionReport(_pb.Message, name="orbit.node.TransactionReport", pool=default_message_pool):
