@@ -701,7 +701,7 @@ async def test_betterproto_stub_makes_all_rpc_kinds_over_a_connection_pool(relay
 async def test_early_response_ends_a_client_stream_and_closes_its_iterator(
     relay, kind, refused, count_tasks, monkeypatch
 ):
-    monkeypatch.setattr("orbit_net._rpc.client.call._GRACE", HANG)
+    monkeypatch.setattr("orbit_net._rpc.client.request_sender._GRACE", HANG)
     closed = []
 
     class Relay(service(relay)):

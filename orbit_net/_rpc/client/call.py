@@ -7,10 +7,10 @@ operations, so a call may be entered inside an async generator (PEP 789).
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterable, Generator
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 import anyio
@@ -18,12 +18,13 @@ import anyio.lowlevel
 from multidict import MultiDict
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fatal
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.on_drop import OnDrop
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.interceptors import Interception
 from orbit_net._rpc.client.lifecycle import DELIVERED
+from orbit_net._rpc.client.request_sender import RequestSender
 from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of
 from orbit_net._rpc.client.stream import headers_of
 from orbit_net._rpc.codec.codec import decode_failure
@@ -39,7 +40,7 @@ from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, RpcErr
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+    from collections.abc import AsyncIterable, Callable, Coroutine, Iterable, Sequence
     from contextvars import Context
     from types import TracebackType
 
@@ -65,16 +66,15 @@ _OK: Final = Status.OK  # hot path: on Python 3.11, looking a member up on its e
 
 _log = logging.getLogger("orbit_net.client")
 
-_GRACE: Final = 1.0
-"""Seconds that a request iterator gets to close after its call has ended."""
+_exit_log: Final = LogRateLimiter(OUTAGE)
+
 _BREAK_GRACE: Final = 0.1
 """Seconds that the exit of a block waits for the status, after ``async for`` was left early."""
 _EXIT_GRACE: Final = 2.0
 """The same after ``recv_message()``. Such a program often counts its responses, and the handler is about to end."""
 _DROP_GRACE: Final = 10.0
 """Seconds that the server gets to process the complete request of a call that was dropped unread."""
-_BURST: Final = 64
-"""Messages that a request iterator sends before it yields to the event loop."""
+_DROPPED: Final = Failure(Status.CANCELLED, "the call was garbage-collected before it ended", urgent=True)
 _EXTRA_REPLY: Final = Failure(Status.UNIMPLEMENTED, "a unary response came with more than one message")
 
 
@@ -104,6 +104,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     _trailing: Metadata | None = None
     _sender: RequestSender | None = None
     _interception: Interception | None = None
+    _unhooked: tuple[bytes, int] | None = None  # a response whose hooks were cancelled, and the count before it
     _senders: Senders | None = None
     _received_before_end = 0
     _iterating = False  # ``async for`` has started, and the request has not ended since
@@ -518,16 +519,24 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             stream = call.stream
             if stream is None or call.failure is not None:  # checked inline to save a coroutine per message
                 stream = await self._stream_to_receive()
-            data = await stream.receive()
+            if self._unhooked is None:
+                data = await stream.receive()
+            else:
+                (data, self._received), self._unhooked = self._unhooked, None
             if stream.headers is not None and not self._headers_read:
                 self._commit()
             # An attempt that ends without response headers may be retried (gRFC A6).
             if data is None and await call.retry(stream):
                 continue
-            if self._hooks.sees_metadata:
-                await self._dispatch_metadata(stream, ended=data is None)
-            if data is not None:
-                return await self._decode(data, stream)
+            received = self._received
+            try:
+                if self._hooks.sees_metadata:
+                    await self._dispatch_metadata(stream, ended=data is None)
+                if data is not None:
+                    return await self._decode(data, stream)
+            except anyio.get_cancelled_exc_class():
+                self._unhooked = None if data is None else (data, received)
+                raise
             self._deliver(stream)
             return None
 
@@ -536,6 +545,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
         Raises :class:`RpcError` for a status other than OK.
         """
+        self._unhooked = None
         while True:
             stream = await self._stream_to_receive()
             # Consuming the messages reopens the flow-control window, without which the trailers might never arrive.
@@ -714,8 +724,25 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             # Without a read since the end of the request, the application wants only the status. Otherwise it has
             # stopped reading, either at the last message or in the middle of a response that may never end.
             unread = self._received == self._received_before_end
-            with anyio.move_on_after(None if unread else _BREAK_GRACE if self._iterating else _EXIT_GRACE):
-                await self._recv_status()
+            grace = None if unread else _BREAK_GRACE if self._iterating else _EXIT_GRACE
+            with anyio.move_on_after(grace) as waiting:
+                try:
+                    await self._recv_status()
+                except LocalProtocolError as error:
+                    if self._call.failure is not None:  # raised by user code
+                        raise
+                    raise LocalProtocolError(
+                        f"the block of {self.method} was left while another task was receiving; "
+                        "wait for that task inside the block"
+                    ) from error
+            if waiting.cancelled_caught and not self._iterating:
+                _log.log(
+                    _exit_log.level(monotonic()),
+                    "cancelling %s: its status did not arrive within %g s of leaving the block; "
+                    "await recv_trailing_metadata() to wait for it, or aclose() to cancel it",
+                    self.method,
+                    grace,
+                )
         elif stream is not None and not stream.inbox and (stream.ended or stream.failure is not None):
             await self.recv_trailing_metadata()
 
@@ -764,6 +791,9 @@ class ClientStream(Hooked, Generic[Request, Reply]):
                 if self._received == self._received_before_end or not self._server_streaming:
                     await self._await_status()
         finally:
+            stream = self._call.stream
+            if stream is None or not (stream.ended or stream.failure):
+                self._call.finish(_DROPPED)
             self.close()
 
     def close(self) -> None:
@@ -811,146 +841,3 @@ def _unpack(error: RpcError) -> Sequence[Any]:
     from orbit_net._rpc.details import StatusDetailsCodec  # noqa: PLC0415 - rarely needed
 
     return StatusDetailsCodec().decode(error.status, error.message, error.details)
-
-
-class RequestSender:
-    """Sends the messages of a request iterator.
-
-    It runs in a task of the channel, so it cannot outlive the channel and is outside the caller's cancel scopes. Its
-    own cancel scope encloses the iterator's whole lifetime: a generator may yield inside scopes of its own, and scopes
-    must nest.
-    """
-
-    def __init__(self, stream: ClientStream[Any, Any], messages: Iterable[Any] | AsyncIterable[Any]) -> None:
-        self._stream = stream
-        self._messages = messages
-        self._home = current_backend()
-        self._scope = anyio.CancelScope()
-        self._done = anyio.Event()
-        self._stopped = False
-        self._in_anext = False
-        self._count = 0
-
-    async def run(self) -> None:
-        """Send all messages, end the request, and close the iterator in this same task.
-
-        Stops early if the server ends the call. Any exception from the iterable aborts the call. Only KeyboardInterrupt
-        and SystemExit propagate, and only if the call has already ended.
-        """
-        try:
-            with self._scope:
-                if not self._stopped:
-                    await self._send()
-        except BaseException as error:
-            if isinstance(error, anyio.get_cancelled_exc_class()) and is_cancelled():
-                raise
-            # If the call is still open, its receiver gets the exception, even KeyboardInterrupt or SystemExit.
-            if not self._stream.fail_by(_for_the_receiver(error)):
-                reraise_fatal(error)
-        finally:
-            self._done.set()
-
-    async def _send(self) -> None:
-        messages = self._messages
-        if isinstance(messages, AsyncIterable):
-            source = aiter(messages)
-            try:
-                await self._send_all(source)
-            finally:
-                await self._close(getattr(source, "aclose", None))
-        else:
-            iterator = iter(messages)
-            try:
-                for message in iterator:
-                    if not await self._send_one(message):
-                        return
-                await self._end()
-            finally:
-                await self._close(iterator.close if isinstance(iterator, Generator) else None)
-
-    async def _send_all(self, source: AsyncIterator[Any]) -> None:
-        while True:
-            self._in_anext = True
-            try:
-                message = await anext(source)
-            except StopAsyncIteration:
-                break
-            finally:
-                self._in_anext = False
-            if not await self._send_one(message):
-                return
-        await self._end()
-
-    async def _end(self) -> None:
-        if not (self._stopped or self._stream.answered):
-            await self._sent(self._stream.end())
-
-    async def _send_one(self, message: Any) -> bool:
-        self._count += 1
-        if not self._count % _BURST:
-            # With a large send window the loop never blocks, and would starve the receiving task.
-            await anyio.lowlevel.checkpoint()
-        if self._stopped or self._stream.answered or not await self._sent(self._stream.send_message(message)):
-            return False
-        await self._stream._wait_for_room()  # noqa: SLF001 - the iterator is paused until its next message has room
-        return True
-
-    async def _sent(self, sending: Awaitable[None]) -> bool:
-        """Return whether ``sending`` succeeded. A failure is left for the receiving side to raise."""
-        try:
-            await sending
-        except RpcError as error:
-            self._stream.fail_by(error)  # it may come from a hook, which the receiver would not see otherwise
-            return False
-        return True
-
-    async def _close(self, close: Callable[[], Awaitable[None] | None] | None) -> None:
-        """Close a generator now instead of at garbage collection. Its exceptions are only logged."""
-        if close is None:
-            return
-        scope = self._scope
-        # The channel may be cancelling its tasks. Let the generator's cleanup run anyway, for a bounded time.
-        scope.shield = True
-        scope.deadline = min(scope.deadline, anyio.current_time() + _GRACE)
-        try:
-            closing = close()
-            if closing is not None:
-                await closing
-        except BaseException as error:  # noqa: BLE001 - the call has ended, so no caller can receive it
-            reraise_fatal(error)
-            if not is_silent(error):
-                _log.error("failed to close the request iterator of %s", self._stream.method, exc_info=True)
-
-    def stop(self) -> None:
-        """Stop sending because the call is being closed.
-
-        An iterator that is being awaited is cancelled. Otherwise it is closed once the pending send fails, or after the
-        grace period if a hook blocks that send.
-        """
-        if not self._stopped:
-            self._stopped = True
-            # The garbage collector may close a call in another thread, or after its event loop has ended.
-            self._home.call(self._interrupt)
-
-    def _interrupt(self) -> None:
-        if self._in_anext:
-            self._scope.cancel()
-        elif not self._done.is_set():
-            self._scope.deadline = anyio.current_time() + _GRACE
-
-    async def finish(self) -> None:
-        """Wait for the iterator to be closed, for at most the grace period. Shielded from cancellation."""
-        # The call is often exited because its task was cancelled, and the generator must still be closed.
-        if not self._done.is_set():
-            with anyio.CancelScope(shield=True), anyio.move_on_after(_GRACE):
-                await self._done.wait()
-
-
-def _for_the_receiver(error: BaseException) -> BaseException:
-    """Wrap a cancellation or GeneratorExit, which the receiving task would mistake for its own."""
-    if not isinstance(error, (GeneratorExit, anyio.get_cancelled_exc_class())):
-        return error
-    kind = "GeneratorExit" if isinstance(error, GeneratorExit) else "foreign cancellation"
-    wrapped = RuntimeError(f"the request iterator let a {kind} escape")
-    wrapped.__cause__ = error
-    return wrapped

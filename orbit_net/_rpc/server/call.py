@@ -5,10 +5,11 @@ This module has the request, the deadline and the handler's lifecycle. The respo
 
 from __future__ import annotations
 
+import logging
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
@@ -22,12 +23,12 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
+from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.codec.codec import decode_failure
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.compression import decompress
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata
-from orbit_net._rpc.server.cancellation import Cancellation
 from orbit_net._rpc.server.request import metadata_of
 from orbit_net._rpc.server.responder import Responder
 from orbit_net._rpc.server.response import (
@@ -44,9 +45,9 @@ if TYPE_CHECKING:
 
     from anyio import CancelScope
 
+    from orbit_net._rpc.cancellation import Running
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.server.call_stats import Arrival, ServerReport
-    from orbit_net._rpc.server.cancellation import Running
     from orbit_net._rpc.server.context import ServerContext
     from orbit_net._rpc.server.request import Rejection, RequestHead
     from orbit_net._rpc.server.stream import CallStream, Corkable
@@ -60,6 +61,8 @@ if TYPE_CHECKING:
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
+
+_log: Final = logging.getLogger("orbit_net.server")
 
 _EARLY: Final = " when {}; set it earlier, or use ServerSettings(response_headers='first-reply')"
 _ON_FIRST_READ: Final = _EARLY.format("the handler first read a request")
@@ -118,6 +121,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     _deadline: float | None = None
     _received = 0
     _handled = False
+    _unhooked: bytes | None = None
+    """A request whose hooks were cancelled. The next receive repeats them."""
     _arrival: Arrival | None = None
     _report: ServerReport | None = None
     _thread: HandlerThread | None = None
@@ -293,6 +298,9 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         response headers, unless ``ServerSettings.response_headers`` is "first-reply".
         """
         stream = self._stream
+        if self._unhooked is not None:
+            data, self._unhooked = self._unhooked, None
+            return await self._pass_hooks(self._context.codec.decode(data, self._request_type), data)
         if not self._client_streaming:
             if self._received:
                 return None
@@ -309,22 +317,27 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             and not self._head.defers_headers
         ):
             await self._open_response(_ON_FIRST_READ)
-        data = await stream.receive()
-        if data is None:
+        received = await stream.receive()
+        if received is None:
             if stream.failure is not None:
                 await anyio.lowlevel.checkpoint()  # deliver the handler's pending cancellation instead of an error
                 raise GRPCError(stream.failure.status, stream.failure.message)
             return None
         self._received += 1
-        if type(data) is CompressedMessage:
-            data = self._decompress(data)
+        data = self._decompress(received) if type(received) is CompressedMessage else received
         self.message_size = len(data)
         try:
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
             raise self._unreadable(*decode_failure("the request message", error)) from error
-        if self._hooks.sees_messages:
+        return await self._pass_hooks(message, data) if self._hooks.sees_messages else message
+
+    async def _pass_hooks(self, message: Request, data: bytes) -> Request:
+        try:
             message = await self._hooks.received(message)
+        except anyio.get_cancelled_exc_class():
+            self._unhooked = data
+            raise
         return message
 
     def _unreadable(self, status: Status, message: str) -> GRPCError:
@@ -461,8 +474,17 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         if self._running is None or outer is None or not isinstance(scope, anyio.CancelScope):
             scope.cancel()
         else:
-            own, usual = self._cleanup_timeout, self._context.settings.cleanup_timeout
-            self._cancellation = Cancellation(self._running, outer, scope, usual if own is None else own, self.method)
+            own = self._cleanup_timeout
+            seconds = self._context.settings.cleanup_timeout if own is None else own
+            self._cancellation = Cancellation(self._running, outer, scope, seconds, partial(self._log_slow, seconds))
+
+    def _log_slow(self, seconds: float) -> None:
+        _log.warning(
+            "the handler of %s is still running %g s after it was cancelled; cancelling it again "
+            "(ServerSettings.cleanup_timeout)",
+            self.method,
+            seconds,
+        )
 
     async def _fail_offers(self, error: BaseException) -> None:
         await self._finish_with_exception(error)

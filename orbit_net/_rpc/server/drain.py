@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from inspect import iscoroutine
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.aio.tasks import Signal
@@ -43,9 +44,11 @@ class DrainNotifier:
             for notify in list(self._calls.values()):
                 self._notify(notify)
 
-    def _notify(self, notify: Callable[[], None]) -> None:
+    def _notify(self, notify: Callable[[], object]) -> None:
         try:
-            notify()
+            if iscoroutine(result := notify()):
+                result.close()
+                raise TypeError("an on_drain callback is not awaited: pass a plain function, such as event.set")
         except BaseException as error:  # noqa: BLE001 - user code
             reraise_fatal(error)
             _log.error("the on_drain callback %r failed", notify, exc_info=True)

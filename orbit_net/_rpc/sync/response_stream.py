@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 from orbit_net._base.on_drop import OnDrop
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.stub import CallInfo
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -43,6 +44,8 @@ class ResponseStream(CallInfo, Generic[Reply]):
         self._arrived: deque[Reply | None] = deque()
         self._error: BaseException | None = None
         self._closed = False
+        self._closer: int | None = None
+        """The thread that closed it before its end. No other may take that for the end of the response."""
         self._on_drop = OnDrop(partial(_close, thread, call))
 
     def _run(self, function: Callable[..., Awaitable[Result]], *args: Any) -> Result:
@@ -73,18 +76,23 @@ class ResponseStream(CallInfo, Generic[Reply]):
 
     def __next__(self) -> Reply:
         try:
+            if self._closed and self._closer not in (None, self._thread.threads.get_ident()):
+                raise RpcError(Status.CANCELLED, "the call was cancelled by another thread")
             message = None if self._closed else self._receive()
         except BaseException:
             self.close()
+            self._closer = None
             raise
         if message is None:
             self.close()
+            self._closer = None
             raise StopIteration
         return message
 
     def close(self) -> None:
         """Cancel the call if it is still open. Thread-safe and idempotent; does not wait."""
         if not self._closed:
+            self._closer = self._thread.threads.get_ident()
             _close(self._thread, self._call)
             self._on_drop.disarm()
             self._closed = True

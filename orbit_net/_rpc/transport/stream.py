@@ -31,6 +31,10 @@ _BURST: Final = 64
 """Buffered messages that a task may consume before it yields to the event loop."""
 _MAX_TRACKED: Final = 1_024
 """The number of abandoned streams tracked per connection. Most never get a response."""
+_USUAL_CAUSES: Final[dict[int, str]] = {
+    ErrorCodes.REFUSED_STREAM: ": it was not processed, as when too many handlers of this connection are still running",
+    ErrorCodes.ENHANCE_YOUR_CALM: ", as when its responses stay unread for too long (PeerTimeoutSettings.stall)",
+}
 
 
 @set_module("orbit_net.net")
@@ -363,9 +367,8 @@ def reset_failure(error_code: int) -> Failure:
     """Return the failure for an RST_STREAM with ``error_code``."""
     refused = error_code == ErrorCodes.REFUSED_STREAM
     name = ErrorCodes(error_code).name if error_code in list(ErrorCodes) else hex(error_code)
-    return Failure(
-        status_from_reset(error_code), f"the peer reset the call with {name}", error_code, unprocessed=refused
-    )
+    text = f"the peer reset the call with {name}{_USUAL_CAUSES.get(error_code, '')}"
+    return Failure(status_from_reset(error_code), text, error_code, unprocessed=refused)
 
 
 class LateAnswers:

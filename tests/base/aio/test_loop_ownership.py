@@ -9,7 +9,7 @@ import warnings
 import anyio
 import pytest
 
-from orbit_net._rpc.client.call import RequestSender
+from orbit_net._rpc.client.request_sender import RequestSender
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, StringKey

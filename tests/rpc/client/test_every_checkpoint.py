@@ -73,14 +73,15 @@ async def test_cancelled_send_message_sends_once_or_not_at_all(every):
 
 
 @pytest.mark.slow
-async def test_send_cancelled_under_backpressure_never_truncates_the_message(every):
+async def test_send_cancelled_under_backpressure_sends_nothing(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
-            await knife(call.send_message, b"x" * 1_000_000)
-            sent = call._sent
+            await call.send_message(b"x" * 500_000)
+            await knife(call.send_message, b"y")
             await call.send_message(b"more")
-            if sent:
-                assert await call.recv_message() == b"x" * 1_000_000
+            assert await call.recv_message() == b"x" * 500_000
+            if not knife.cut:
+                assert await call.recv_message() == b"y"
             assert await call.recv_message() == b"more"
             await call.end()
             assert await call.recv_message() is None

@@ -10,7 +10,7 @@ import pytest
 from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError
 
-from orbit_net.errors import RpcError
+from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.interceptors import CallLogging
 from orbit_net.server import ServerSettings
 from orbit_net.status import Status
@@ -259,3 +259,83 @@ async def test_ended_call_frees_its_stream_for_a_queued_call_before_it_is_closed
         await anyio.sleep(2)
         assert stub.channel.subchannel.waiting == 0
         await call.aclose()
+
+
+@pytest.mark.parametrize("side", ["client", "server"])
+async def test_receive_that_is_cancelled_in_a_hook_loses_no_message(side):
+    async def slowly(call, proceed):
+        async def hook(message):
+            await anyio.sleep(1)
+            return message
+
+        call.on_receive(hook)
+        await proceed(call)
+
+    async def poll(stream):
+        with anyio.move_on_after(0.5):
+            return await stream.recv_message()
+        return await stream.recv_message()
+
+    class Polling(Echo):
+        async def chat(self, stream):
+            while (message := await poll(stream)) is not None:
+                await stream.send_message(message)
+
+    options = {"interceptors" if side == "client" else "server_interceptors": [slowly]}
+    async with in_memory(Polling(), **options) as (_, _, stub), stub.chat() as call:
+        await upload(call)
+        assert [await poll(call) for _ in range(4)] == [b"a", b"b", b"c", None]
+
+
+async def test_exit_while_another_task_receives_names_the_cause():
+    async def read():
+        with pytest.raises(RpcError, match="CANCELLED"):
+            await call.recv_message()
+
+    async with in_memory(Importer(seconds=1)) as (_, _, stub), anyio.create_task_group() as tasks:
+        with pytest.raises(LocalProtocolError, match="inside the block"):
+            async with stub.chat() as call:
+                await upload(call)
+                tasks.start_soon(read)
+                await anyio.sleep(0.1)
+
+
+async def test_exit_that_gives_up_on_the_status_is_logged(caplog):
+    caplog.set_level("DEBUG", "orbit_net.client")
+    async with in_memory(Feed()) as (_, _, stub), stub.chat() as call:
+        await call.end()
+        await call.recv_message()
+    assert "recv_trailing_metadata()" in caplog.text
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_cleanup_of_a_cancelled_request_generator_can_await_on_asyncio():
+    events = []
+
+    async def requests():
+        try:
+            yield b""
+            await anyio.sleep_forever()
+        finally:
+            await anyio.sleep(0.5)
+            events.append("cleaned")
+
+    async with in_memory() as (_, _, stub), stub.chat(requests()) as replies:
+        await anext(replies)
+    assert events == ["cleaned"]
+
+
+async def test_timeout_around_the_yield_of_a_request_generator_works_under_backpressure():
+    class Late(Echo):
+        async def sum(self, requests):
+            await anyio.sleep(2)
+            return [request async for request in requests][-1]
+
+    async def requests():
+        with anyio.move_on_after(1):
+            while True:
+                yield bytes(100_000)
+        yield b"last"
+
+    async with in_memory(Late()) as (_, _, stub):
+        assert await stub.sum(requests()) == b"last"

@@ -307,3 +307,15 @@ async def test_answered_streams_close_a_half_open_circuit_while_they_run(read):
             assert (await site.stats()).breaker is BreakerState.HALF_OPEN or call.arrived
             await (call.recv_message() if read else until(lambda call=call: call.arrived))
         assert (await site.stats()).breaker is BreakerState.CLOSED
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_calls_that_time_out_in_the_queue_do_not_open_the_circuit():
+    async with pooled(1, 1) as site:
+        site.calls.open_together(1)
+        await site.calls.running(1)
+        for _ in range(6):
+            with pytest.raises(RpcError, match="DEADLINE_EXCEEDED"):
+                await site.stub.unary(b"", timeout=0.1)
+        assert (await site.stats()).breaker is BreakerState.CLOSED
+        site.calls.end(0)

@@ -184,3 +184,12 @@ async def test_send_nowait_is_rejected_in_another_thread():
         await until(lambda: room.calls)
         with ThreadPoolExecutor() as pool, pytest.raises(LocalProtocolError, match="thread"):
             pool.submit(room.calls[0].send_nowait, b"").result()
+
+
+async def test_async_drain_callback_is_reported(caplog):
+    room = Room()
+    async with in_memory(room) as (server, _, stub), stub.count(b""):
+        await until(lambda: room.calls)
+        room.calls[0].on_drain(anyio.sleep_forever)
+        await server.drain(1)
+    assert "pass a plain function" in caplog.text

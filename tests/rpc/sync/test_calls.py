@@ -381,3 +381,13 @@ def test_sync_blocking_wraps_any_async_stub_class(echo):
         assert list(stream) == [b"x"]
     with pytest.raises(AttributeError, match="nothing"):
         stub.nothing()
+
+
+def test_stream_that_another_thread_has_cancelled_does_not_seem_complete():
+    with serving() as stub, ThreadPoolExecutor() as pool:
+        own, other = stub.count(b"1000"), stub.count(b"1000")
+        own.cancel()
+        assert list(own) == []
+        pool.submit(other.cancel).result()
+        with pytest.raises(RpcError, match="CANCELLED"):
+            list(other)

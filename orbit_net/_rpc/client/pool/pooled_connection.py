@@ -51,6 +51,7 @@ class PooledCall:
         "_pool",
         "_request_stream",
         "_response_stream",
+        "_starved",
         "_ticket",
         "member",
         "meter",
@@ -68,6 +69,8 @@ class PooledCall:
         self._ticket: int | None = None
         self._pinned: tuple[Member, ...] = ()
         self._hedged = False
+        self._starved = False
+        """Whether the latest attempt timed out in the queue, which says nothing about the server."""
 
     # --- the transport ---------------------------------------------------------------------------
 
@@ -83,7 +86,7 @@ class PooledCall:
 
     def submit(self, call: PendingCall) -> None:
         """Start an attempt on the call's connection if that has a free stream and no call waits, else queue it."""
-        endpoint = self._endpoint
+        endpoint, self._starved = self._endpoint, False
         if (self._response_stream or self._request_stream) and self._ticket is not None:
             assert endpoint.breaker is not None
             if endpoint.breaker.state is BreakerState.HALF_OPEN:
@@ -97,7 +100,9 @@ class PooledCall:
 
     def report_timeout(self, call: PendingCall) -> str | None:
         """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
-        return self._endpoint.queue.report_timeout(call)
+        shortage = self._endpoint.queue.report_timeout(call)
+        self._starved = shortage is not None
+        return shortage
 
     def move(self, member: Member, attempt: PendingCall) -> None:
         """Count the call on ``member``, which gets ``attempt``, instead of on the previous one."""
@@ -177,7 +182,7 @@ class PooledCall:
         endpoint.traffic.count(self.meter, now, failed=not (ok or left))
         if endpoint.breaker is not None and self._ticket is not None:
             ticket, self._ticket = self._ticket, None
-            if left:
+            if left or self._starved:
                 endpoint.breaker.abandoned(ticket)
             elif status in _UNANSWERED:
                 endpoint.failed(ticket, now)

@@ -1,4 +1,4 @@
-"""Cancels a handler as asyncio programs expect: once, so that its cleanup can await.
+"""Cancels a handler or a request iterator as asyncio programs expect: once, so that its cleanup can await.
 
 A cancelled anyio scope cancels every later await too, and ``Task.cancel()`` ignores the shielded scopes that protect a
 handler's critical sections. So a handler runs in two scopes. The outer one is cancelled, and the inner one shields the
@@ -8,18 +8,17 @@ handler's own delivers the cancellation, and is the last.
 
 from __future__ import annotations
 
-import logging
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from orbit_net._base.aio.backend import asyncio_module
 from orbit_net._base.aio.user_errors import cancelled_once
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from anyio import CancelScope
 
     from orbit_net._rpc.deadline import Steps
-
-_log: Final = logging.getLogger("orbit_net.server")
 
 Running: TypeAlias = "tuple[Any, Steps]"
 """The asyncio task that runs a handler, and the handler's coroutine."""
@@ -28,18 +27,20 @@ Running: TypeAlias = "tuple[Any, Steps]"
 class Cancellation:
     """The cancellation of one handler, which starts when this is created. It then stands in for the coroutine.
 
-    After ``seconds`` the ``inner`` scope is cancelled, and with it every await.
+    After ``seconds`` the ``inner`` scope is cancelled, and with it every await. ``expired()`` is called then.
     """
 
     __slots__ = ("_delivered", "_due", "_inner", "_loop", "_task", "_timer", "_work")
 
-    def __init__(self, running: Running, outer: CancelScope, inner: CancelScope, seconds: float, method: str) -> None:
+    def __init__(
+        self, running: Running, outer: CancelScope, inner: CancelScope, seconds: float, expired: Callable[[], object]
+    ) -> None:
         self._task, steps = running
         self._work, steps.work = steps.work, self
         self._inner = inner
         self._loop = self._task.get_loop()
         self._delivered = self._due = False
-        self._timer = self._loop.call_later(seconds, self._expire, seconds, method)
+        self._timer = self._loop.call_later(seconds, self._expire, expired)
         inner.shield = True
         outer.cancel()
         self._deliver()
@@ -77,13 +78,8 @@ class Cancellation:
             self._loop.call_soon(self._deliver)
         return awaited
 
-    def _expire(self, seconds: float, method: str) -> None:
-        _log.warning(
-            "the handler of %s is still running %g s after it was cancelled; cancelling it again "
-            "(ServerSettings.cleanup_timeout)",
-            method,
-            seconds,
-        )
+    def _expire(self, expired: Callable[[], object]) -> None:
+        expired()
         self._delivered = True
         self._inner.cancel()
 

@@ -1,0 +1,193 @@
+"""The task that sends the messages of a call's request iterator."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterable, Generator
+from inspect import isasyncgen
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+import anyio.lowlevel
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fatal
+from orbit_net._rpc.cancellation import Cancellation
+from orbit_net._rpc.deadline import in_steps
+from orbit_net.errors import RpcError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+
+    from orbit_net._rpc.cancellation import Running
+    from orbit_net._rpc.client.call import ClientStream
+
+_log: Final = logging.getLogger("orbit_net.client")
+
+_GRACE: Final = 1.0
+"""Seconds that a request iterator gets to close after its call has ended."""
+_BURST: Final = 64
+"""Messages that a request iterator sends before it yields to the event loop."""
+
+
+class RequestSender:
+    """Sends the messages of a request iterator.
+
+    It runs in a task of the channel, so it cannot outlive the channel and is outside the caller's cancel scopes. Its
+    own cancel scope encloses the iterator's whole lifetime: a generator may yield inside scopes of its own, and scopes
+    must nest.
+    """
+
+    def __init__(self, stream: ClientStream[Any, Any], messages: Iterable[Any] | AsyncIterable[Any]) -> None:
+        self._stream = stream
+        self._messages = messages
+        self._home = current_backend()
+        self._scope = anyio.CancelScope()
+        self._outer = anyio.CancelScope()
+        self._running: Running | None = None
+        self._cancellation: Cancellation | None = None
+        self._done = anyio.Event()
+        self._stopped = False
+        self._in_anext = False
+        self._count = 0
+
+    async def run(self) -> None:
+        """Send all messages, end the request, and close the iterator in this same task.
+
+        Stops early if the server ends the call. Any exception from the iterable aborts the call. Only KeyboardInterrupt
+        and SystemExit propagate, and only if the call has already ended.
+        """
+        try:
+            with self._outer, self._scope:
+                if not self._stopped:
+                    steps = in_steps(self._send(), int, int)
+                    if self._home.asyncio_task is not None:
+                        self._running = self._home.asyncio_task(), steps
+                    await steps
+        except BaseException as error:
+            if isinstance(error, anyio.get_cancelled_exc_class()):
+                if self._cancellation is not None:
+                    return
+                if is_cancelled():
+                    raise
+            # If the call is still open, its receiver gets the exception, even KeyboardInterrupt or SystemExit.
+            if not self._stream.fail_by(_for_the_receiver(error)):
+                reraise_fatal(error)
+        finally:
+            if self._cancellation is not None:
+                self._cancellation.end()
+            self._running = self._cancellation = None
+            self._done.set()
+
+    async def _send(self) -> None:
+        messages = self._messages
+        if isinstance(messages, AsyncIterable):
+            source = aiter(messages)
+            try:
+                await self._send_all(source)
+            finally:
+                await self._close(getattr(source, "aclose", None))
+        else:
+            iterator = iter(messages)
+            try:
+                for message in iterator:
+                    if not await self._send_one(message):
+                        return
+                await self._end()
+            finally:
+                await self._close(iterator.close if isinstance(iterator, Generator) else None)
+
+    async def _send_all(self, source: AsyncIterator[Any]) -> None:
+        thrown: list[BaseException] = []
+        while True:
+            self._in_anext = True
+            try:
+                message = await (source.athrow(thrown.pop()) if thrown else anext(source))  # type: ignore[attr-defined]
+            except StopAsyncIteration:
+                break
+            finally:
+                self._in_anext = False
+            try:
+                if not await self._send_one(message):
+                    return
+            except anyio.get_cancelled_exc_class() as cancellation:
+                if self._stopped or not isasyncgen(source):
+                    raise
+                thrown.append(cancellation)  # it may be that of a timeout around the yield (PEP 789)
+        await self._end()
+
+    async def _end(self) -> None:
+        if not (self._stopped or self._stream.answered):
+            await self._sent(self._stream.end())
+
+    async def _send_one(self, message: Any) -> bool:
+        self._count += 1
+        if not self._count % _BURST:
+            # With a large send window the loop never blocks, and would starve the receiving task.
+            await anyio.lowlevel.checkpoint()
+        if self._stopped or self._stream.answered or not await self._sent(self._stream.send_message(message)):
+            return False
+        await self._stream._wait_for_room()  # noqa: SLF001 - the iterator is paused until its next message has room
+        return True
+
+    async def _sent(self, sending: Awaitable[None]) -> bool:
+        """Return whether ``sending`` succeeded. A failure is left for the receiving side to raise."""
+        try:
+            await sending
+        except RpcError as error:
+            self._stream.fail_by(error)  # it may come from a hook, which the receiver would not see otherwise
+            return False
+        return True
+
+    async def _close(self, close: Callable[[], Awaitable[None] | None] | None) -> None:
+        """Close a generator now instead of at garbage collection. Its exceptions are only logged."""
+        if close is None:
+            return
+        scope = self._scope
+        # The channel may be cancelling its tasks. Let the generator's cleanup run anyway, for a bounded time.
+        scope.shield = True
+        scope.deadline = min(scope.deadline, anyio.current_time() + _GRACE)
+        try:
+            closing = close()
+            if closing is not None:
+                await closing
+        except BaseException as error:  # noqa: BLE001 - the call has ended, so no caller can receive it
+            reraise_fatal(error)
+            if not is_silent(error):
+                _log.error("failed to close the request iterator of %s", self._stream.method, exc_info=True)
+
+    def stop(self) -> None:
+        """Stop sending because the call is being closed.
+
+        An iterator that is being awaited is cancelled, on asyncio once. Otherwise it is closed once the pending send
+        fails, or after the grace period if a hook blocks that send.
+        """
+        if not self._stopped:
+            self._stopped = True
+            # The garbage collector may close a call in another thread, or after its event loop has ended.
+            self._home.call(self._interrupt)
+
+    def _interrupt(self) -> None:
+        if self._in_anext and self._running is not None:
+            self._cancellation = Cancellation(self._running, self._outer, self._scope, _GRACE, int)
+        elif self._in_anext:
+            self._scope.cancel()
+        elif not self._done.is_set():
+            self._scope.deadline = anyio.current_time() + _GRACE
+
+    async def finish(self) -> None:
+        """Wait for the iterator to be closed, for at most the grace period. Shielded from cancellation."""
+        # The call is often exited because its task was cancelled, and the generator must still be closed.
+        if not self._done.is_set():
+            with anyio.CancelScope(shield=True), anyio.move_on_after(_GRACE):
+                await self._done.wait()
+
+
+def _for_the_receiver(error: BaseException) -> BaseException:
+    """Wrap a cancellation or GeneratorExit, which the receiving task would mistake for its own."""
+    if not isinstance(error, (GeneratorExit, anyio.get_cancelled_exc_class())):
+        return error
+    kind = "GeneratorExit" if isinstance(error, GeneratorExit) else "foreign cancellation"
+    wrapped = RuntimeError(f"the request iterator let a {kind} escape")
+    wrapped.__cause__ = error
+    return wrapped
