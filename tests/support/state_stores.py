@@ -85,10 +85,19 @@ class Relay:
         self.target = target
         self.port = 0
         self._fault = None
+        self._links = []
 
     def at(self, marker, fault):
-        """Break the next request that contains ``marker``: "drop" it, "drop response" to it, or "stall" it."""
+        """Break the next request that contains ``marker``: "drop" it, "drop response" to it, or "stall" it.
+
+        A "black hole" is a stall that also hides from the server that the client has closed the connection.
+        """
         self._fault = marker, fault
+
+    def reset(self):
+        """Close all connections."""
+        while self._links:
+            self._links.pop().cancel()
 
     async def serve(self, client):
         async def copy(source, sink, is_request):
@@ -97,17 +106,19 @@ class Relay:
                     if is_request and self._fault and self._fault[0] in data:
                         faults.append(self._fault[1])
                         self._fault = None
-                    if "stall" in faults:
+                    if "stall" in faults or "black hole" in faults:
                         continue
                     # HTTP/2's control frames may come before the response, and are short.
                     if "drop" in faults or (faults and not is_request and (len(data) > 40 or data[0] != 0)):
                         break
                     await sink.send(data)
-            tasks.cancel_scope.cancel()
+            if not (is_request and "black hole" in faults):
+                tasks.cancel_scope.cancel()
 
         faults = []
         async with client, await anyio.connect_tcp("127.0.0.1", self.target) as server:
             async with anyio.create_task_group() as tasks:
+                self._links.append(tasks.cancel_scope)
                 tasks.start_soon(partial(copy, client, server, is_request=True))
                 tasks.start_soon(partial(copy, server, client, is_request=False))
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced
+from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced, Record
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Mapping, Sequence
 
-    from orbit_net._cluster.state.store import Due, Record, Write
+    from orbit_net._cluster.state.store import Due, Write
 
 Commit: TypeAlias = "Sequence[Write]"
 Outcome: TypeAlias = "Sequence[int] | StorageError"
@@ -30,6 +30,16 @@ class Locked(CommitFailed):
     """Another transaction holds a lock. A commit with this outcome was not applied, and may be sent again."""
 
 
+class Rejected(CommitFailed):
+    """The database has rejected a batch, perhaps for one of its rows or for its size. Nothing was applied."""
+
+
+class Unconfirmed(Record):
+    """A record that the database shows, but that may be less durable than an acknowledged commit."""
+
+    __slots__ = ()
+
+
 class StoreBackend(Protocol):
     """A database that executes batches. Every call ends within its timeout; failures are :class:`StorageError`."""
 
@@ -45,7 +55,10 @@ class StoreBackend(Protocol):
         """Close the connections."""
 
     async def read(self, actors: Sequence[str]) -> Mapping[str, Record]:
-        """Return the records that exist, of at most :data:`PAGE` actors."""
+        """Return the records that exist, of at most :data:`PAGE` actors. Some may be :class:`Unconfirmed`."""
+
+    async def read_confirmed(self, actors: Sequence[str]) -> Mapping[str, Record]:
+        """Return the records that exist, once they are as durable as an acknowledged commit."""
 
     async def write(self, commits: Sequence[Commit]) -> Sequence[Outcome]:
         """Apply commits that have no actor in common. :class:`CommitFailed` means that none was applied."""
@@ -54,7 +67,7 @@ class StoreBackend(Protocol):
         """Read the reminder index, as ``StateStore.due`` does."""
 
     async def scan(self, after: str, limit: int) -> Sequence[Record]:
-        """Return the next records in the order of their IDs."""
+        """Return the next records in the order of their IDs. Some may be :class:`Unconfirmed`."""
 
     def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
         """Yield all records as they are at one moment, in pages."""

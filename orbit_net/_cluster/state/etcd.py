@@ -25,7 +25,7 @@ import anyio
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.etcd.client import end_of, revision_of
 from orbit_net._cluster.state import etcd_wire as wire
-from orbit_net._cluster.state.backend import FORMAT, PAGE, check_format, rejection
+from orbit_net._cluster.state.backend import FORMAT, PAGE, Rejected, check_format, rejection
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Conflict, Due, Record
 from orbit_net.errors import ConnectError, OrbitError, RpcError, StorageError
 from orbit_net.proto.etcdserverpb import RangeRequest, RequestOp, TxnRequest
@@ -49,6 +49,7 @@ _VALUE: Final = re.compile(rb'\{"fence":"(\d{19})","due":(null|\d{1,19}),"record
 _ENTRY: Final = re.compile(rb"(\d{19})/([!-~]+)")
 _REJECTED: Final = (Status.INVALID_ARGUMENT, Status.PERMISSION_DENIED, Status.UNAUTHENTICATED, Status.UNIMPLEMENTED)
 _NOT_PROPOSED: Final = re.compile("etcdserver: (no leader|leader changed|too many requests|the member is not started)")
+_OVER_LIMIT: Final = re.compile("etcdserver: (request is too large|too many operations)|grpc: received message larger")
 _NO_SPACE: Final = "database space exceeded"
 _LISTED: Final = 20_000
 """Keys per response. Of the greatest length, they still fit 64 MiB."""
@@ -124,7 +125,19 @@ def _was_not_applied(error: OrbitError) -> bool:
     """Return whether a write that failed with ``error`` certainly never reached the Raft log, or had no effect."""
     if isinstance(error, ConnectError) or isinstance(error.__cause__, ConnectError):
         return True
-    return isinstance(error, RpcError) and (error.status in _REJECTED or bool(_NOT_PROPOSED.match(error.message or "")))
+    return _is_rejection(error) or (isinstance(error, RpcError) and bool(_NOT_PROPOSED.match(error.message or "")))
+
+
+def _is_rejection(error: OrbitError) -> bool:
+    """Return whether a request was rejected for its size, its keys or its credentials."""
+    if isinstance(error.__cause__, UnicodeEncodeError):  # it was never sent
+        return True
+    return isinstance(error, RpcError) and (error.status in _REJECTED or bool(_OVER_LIMIT.match(error.message or "")))
+
+
+def _is_of_content(error: OrbitError) -> bool:
+    """Return whether a part of a rejected request might be accepted."""
+    return _is_rejection(error) and not (isinstance(error, RpcError) and error.status is Status.UNAUTHENTICATED)
 
 
 class EtcdBackend:
@@ -154,7 +167,8 @@ class EtcdBackend:
         try:
             yield
         except OrbitError as error:
-            raise StorageError(f"cannot read from {self.name}: {error}") from error
+            kind = Rejected if _is_of_content(error) else StorageError
+            raise kind(f"cannot read from {self.name}: {error}") from error
 
     async def _open(self) -> None:
         async with self._opening:
@@ -186,6 +200,8 @@ class EtcdBackend:
         """Return the records that exist."""
         return {one.actor: one for one in await self._get(self._keys.actors + actor.encode() for actor in actors)}
 
+    read_confirmed = read  # a linearizable read shows only entries that a quorum has stored
+
     async def _get(self, keys: Iterable[bytes], revision: int = 0) -> list[Record]:
         ranges = [RequestOp(request_range=RangeRequest(key=key, revision=revision)) for key in keys]
         with self._translated():
@@ -214,7 +230,7 @@ class EtcdBackend:
             # etcd applies the request that fills it, and still reports this error.
             if in_doubt == 1 and isinstance(error, RpcError) and _NO_SPACE in text:
                 return [CommitUnknown(text) if one else CommitFailed(text) for one in await self._changes(commits)]
-            raise (CommitUnknown if in_doubt else CommitFailed)(text) from error
+            raise (CommitUnknown if in_doubt else Rejected if _is_of_content(error) else CommitFailed)(text) from error
         outcomes, rejected, doubtful = dict[int, "Outcome"](), list[int](), list[int]()
         for index, (commit, succeeded) in enumerate(zip(commits, answer.succeeded[: len(commits)], strict=True)):
             if succeeded:

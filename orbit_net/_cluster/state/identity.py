@@ -84,8 +84,8 @@ def identity_in(store: BatchedStore, record: Record | None) -> Identity | None:
 
 
 async def read_identity(store: BatchedStore) -> Identity | None:
-    """Return a store's identity, if it has one. Raises :class:`StorageError`."""
-    return identity_in(store, await store.load(IDENTITY))
+    """Return a store's identity, if it has one, even while it takes no writes. Raises :class:`StorageError`."""
+    return identity_in(store, await store.peek(IDENTITY))
 
 
 async def update_identity(store: BatchedStore, change: Callable[[Identity | None], Identity]) -> Identity:

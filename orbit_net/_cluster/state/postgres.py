@@ -2,26 +2,29 @@
 
 The table ``orbit_actors`` has the records of all namespaces, and ``orbit_format`` has one row with the format.
 
-No setting, prepared statement or lock outlasts its transaction, so a pooler may run each on another connection.
+Behind a pooler no setting, prepared statement or lock outlasts its transaction, so each may run on another connection.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+import time
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._cluster.state.backend import FORMAT, Locked, Unusable, check_format
+from orbit_net._cluster.state.backend import FORMAT, Locked, Rejected, Unconfirmed, Unusable, check_format
+from orbit_net._cluster.state.postgres_backends import LOCK_CLASS, Backends
 from orbit_net._cluster.state.postgres_connection import STANDBY, Connector, describe, sqlstate
-from orbit_net._cluster.state.sql import SqlBackend
+from orbit_net._cluster.state.postgres_replication import HORIZON, ORIGIN, Horizons
+from orbit_net._cluster.state.sql import NotConfirmed, SqlBackend
 from orbit_net._cluster.state.store import Due, Record
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from orbit_net._cluster.state.postgres_connection import PostgresConnection, Statement
+    from orbit_net._cluster.state.postgres_connection import Statement
     from orbit_net._cluster.state.postgres_settings import PostgresSettings
     from orbit_net._cluster.state.store import Write
 
@@ -40,20 +43,25 @@ _SCHEMA: Final = f"""
     CREATE INDEX orbit_actors_due ON orbit_actors (namespace, due, actor) WHERE due IS NOT NULL;
     CREATE TABLE orbit_format AS SELECT {FORMAT} AS version;
 """
-_SETTINGS: Final = """
+_SETTINGS: Final = f"""
     SELECT pg_is_in_recovery(), concat(
         set_config('statement_timeout', $1, true),
         set_config('idle_in_transaction_session_timeout', $2, true),
         set_config('lock_timeout', $3, true),
         set_config('synchronous_commit',
             CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true),
+        set_config('client_min_messages', 'warning', true),
         set_config('enable_seqscan', 'off', true),
         set_config('enable_bitmapscan', 'off', true),
-        set_config('jit', 'off', true))
+        set_config('jit', 'off', true),
+        pg_advisory_xact_lock_shared({LOCK_CLASS}, $4))
 """
-"""Of each transaction. The timeouts release the locks of a paused node. Outdated statistics must not cause a scan."""
+"""Of each transaction. The timeouts release the locks of a paused node. Outdated statistics must not cause a scan.
+
+Only a warning shows that a commit was not confirmed by the standby, so warnings must be sent.
+"""
 _FROM: Final = "FROM orbit_actors WHERE namespace = $1"
-_SELECT: Final = f"SELECT actor, version, fence, data, due {_FROM}"
+_SELECT: Final = f"SELECT actor, version, fence, data, due, {ORIGIN} {_FROM}"
 _EACH: Final = "FROM unnest(string_to_array($2, ' ')) AS one"
 """With LATERAL, one index lookup per actor. For ``actor = ANY(...)`` the planner may read the whole namespace."""
 _READ: Final = f"SELECT found.* {_EACH}, LATERAL ({_SELECT} AND actor = one LIMIT 1) AS found"
@@ -76,9 +84,15 @@ _PUT: Final = """
     ON CONFLICT (namespace, actor) DO UPDATE
     SET version = excluded.version, fence = excluded.fence, data = excluded.data, due = excluded.due
 """
-_BRIEF_WAIT: Final = "SELECT set_config('lock_timeout', '50', true)"
+_BEFORE_PUT: Final = f"SELECT {HORIZON} WHERE set_config('lock_timeout', '50', true) IS NOT NULL"
 """An uncommitted INSERT of the same key cannot be detected or skipped. It may hold up a batch for this many ms."""
+_TOUCH: Final = f"SELECT {HORIZON} FROM (SELECT {_FROM} ORDER BY actor LIMIT 1 FOR KEY SHARE SKIP LOCKED) AS locked"
+"""COMMIT waits for the standby only after a write to the WAL. A row lock is one that changes nothing."""
 _LOCK_NOT_AVAILABLE: Final = "55P03"
+_OF_THE_SERVER: Final = ("08", "25", "40003", "53", "57", "58")
+"""SQLSTATEs that no row causes: the connection, read-only mode, an unknown outcome, resources, the operator, I/O."""
+_CANCEL_AT: Final = 0.9
+"""The share of a request's remaining time after which its COMMIT is cancelled, so that the error has the cause."""
 _SNAPSHOT_PAUSE: Final = 60_000
 """Milliseconds that the reader of a snapshot may pause."""
 _DURABILITY: Final = {
@@ -90,17 +104,18 @@ _DURABILITY: Final = {
 
 def postgres_backend(settings: PostgresSettings, namespace: str, *, connections: int, timeout: float) -> SqlBackend:
     """Return the backend for one namespace of a database."""
-    name, connector = str(settings), Connector(settings, timeout)
+    name, horizons = str(settings), Horizons()
+    backends = Backends(name, Connector(settings, timeout), timeout)
     warned: set[tuple[object, str]] = set()
 
     def connect() -> _Session:
-        connection = connector.connect()
-        session = _Session(name, connection, namespace, timeout)
+        session = _Session(name, backends, horizons, namespace, timeout)
+        host = session.host
         try:
             for setting in session.turned_off():
-                if (connection.host, setting) not in warned:
-                    warned.add((connection.host, setting))
-                    _log.warning("PostgreSQL at %s has %s = off: %s", connection.host, setting, _DURABILITY[setting])
+                if (host, setting) not in warned:
+                    warned.add((host, setting))
+                    _log.warning("PostgreSQL at %s has %s = off: %s", host, setting, _DURABILITY[setting])
         except BaseException:
             session.close()
             raise
@@ -112,29 +127,59 @@ def postgres_backend(settings: PostgresSettings, namespace: str, *, connections:
 class _Session:
     """A :class:`~orbit_net._cluster.state.sql.Session`."""
 
-    def __init__(self, name: str, connection: PostgresConnection, namespace: str, timeout: float) -> None:
+    def __init__(self, name: str, backends: Backends, horizons: Horizons, namespace: str, timeout: float) -> None:
         self._name = name
-        self._connection = connection
+        self._backends = backends
+        self._horizons = horizons
         self._namespace = namespace
+        self._timeout = timeout
         self._milliseconds = min(int(timeout * 1_000) + 1, 2**31 - 1)
         self._is_frozen = False
+        self._horizon = ""
+        """That of the transaction that has last written."""
+        self._connection = backends.connect()
+        self.host = self._connection.host
 
-    def _run(self, *statements: Statement) -> list[Any]:
+    def _run(self, *statements: Statement, cancel_after: float | None = None, is_write: bool = False) -> list[Any]:
+        """Run statements. With ``is_write`` they fire constraints, policies and triggers, which may raise any code."""
         try:
-            return self._connection.run(*statements)
+            return self._connection.run(*statements, cancel_after=cancel_after)
+        except UnicodeEncodeError:
+            raise
         except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol
-            kind, cause = describe(error)
-            if not sqlstate(error):
-                raise kind(f"the connection to {self._name} failed: {cause}") from None
-            if sqlstate(error) == _LOCK_NOT_AVAILABLE:
-                kind, cause = Locked, f"another transaction holds a lock: {cause}"
-            raise kind(f"{self._name}: {cause}") from None
+            (kind, cause), code = describe(error), sqlstate(error)
+        if not code:
+            raise kind(f"the connection to {self._name} failed: {cause}")
+        is_unclear = cancel_after is not None and code.startswith("XX")  # an internal error may follow the commit
+        if code == _LOCK_NOT_AVAILABLE:
+            kind, cause = Locked, f"another transaction holds a lock: {cause}"
+        elif (is_write or kind is not Unusable) and not (is_unclear or code.startswith(_OF_THE_SERVER)):
+            kind = Rejected
+        if kind in (Locked, Rejected):
+            try:
+                self._connection.run(("ROLLBACK",))
+            except Exception:  # noqa: BLE001 - the error was fatal, so it does not show that nothing was committed
+                kind = StorageError
+        raise kind(f"{self._name}: {cause}")
+
+    def _run_commit(self, *statements: Statement, deadline: float) -> list[Any]:
+        """Run statements that end in COMMIT. Raises :class:`NotConfirmed` unless the standby, if any, has it."""
+        notices = self._connection.notices
+        notices.clear()
+        rows = self._run(*statements, cancel_after=(deadline - time.monotonic()) * _CANCEL_AT, is_write=True)
+        # If the wait is cancelled, the server reports success, with a warning. Its routine's name is not translated.
+        if notices and any(notice.get(b"R") == b"SyncRepWaitForLSN" for notice in notices):
+            raise NotConfirmed(f"{self._name}: the wait for the synchronous standby timed out or was cancelled")
+        return rows
+
+    def _opening(self, mode: str, pause: int = 0) -> tuple[Statement, Statement]:
+        # A wait for a table lock ends before the request does, so that the error has the cause.
+        limits = self._milliseconds, pause or self._milliseconds, self._milliseconds * 4 // 5 + 1
+        return (f"BEGIN ISOLATION LEVEL {mode}",), (_SETTINGS, *limits, self._connection.tag)
 
     def _begin(self, *statements: Statement, mode: str = "read committed", pause: int = 0) -> list[Any]:
         """Start a transaction with these statements."""
-        # A wait for a table lock ends before the request does, so that the error has the cause.
-        limits = self._milliseconds, pause or self._milliseconds, self._milliseconds * 4 // 5 + 1
-        (is_standby, _), *rows = self._run((f"BEGIN ISOLATION LEVEL {mode}",), (_SETTINGS, *limits), *statements)
+        (is_standby, _), *rows = self._run(*self._opening(mode, pause), *statements)
         if is_standby:  # a pooler can switch servers under an open connection
             raise StorageError(f"{self._name}: {STANDBY}")
         return rows
@@ -149,6 +194,7 @@ class _Session:
         return [name for (name,) in self._run((statement, " ".join(_DURABILITY)))]
 
     def prepare(self) -> None:
+        deadline = time.monotonic() + self._timeout
         [(encoding, _)] = self._begin(
             ("SELECT current_setting('server_encoding'), pg_advisory_xact_lock($1)", _lock_id("", ""))
         )
@@ -158,10 +204,35 @@ class _Session:
         if not self._run(("SELECT 1 FROM pg_class WHERE relname = 'orbit_format' AND pg_table_is_visible(oid)",)):
             self._run(*((sql,) for sql in _SCHEMA.split(";") if sql.strip()))
         check_format(self._name, self._run(("SELECT max(version) FROM orbit_format",))[0][0])
-        self.commit()
+        self._run_commit(("COMMIT",), deadline=deadline)
 
     def read(self, actors: Sequence[str]) -> Sequence[Record]:
-        return _records(self._query(_READ, " ".join(actors)))
+        return self._records(self._query(_READ, " ".join(actors)))
+
+    def read_confirmed(self, actors: Sequence[str], deadline: float) -> Sequence[Record]:
+        # One transaction, so that the server which has the rows is the one that waits. A standby rejects its mode.
+        _, *rows = self._run_commit(
+            *self._opening("read committed, read write"),
+            (_READ, self._namespace, " ".join(actors)),
+            ("SAVEPOINT touch",),
+            (_TOUCH, self._namespace),
+            ("ROLLBACK TO touch",),  # releases the lock before the wait
+            ("COMMIT",),
+            deadline=deadline,
+        )
+        if rows and len(rows[-1]) != 1:
+            raise Locked(f"{self._name}: other transactions hold locks on all rows")
+        if rows:
+            self._horizons.add(rows.pop()[0])
+        return [Record(actor, version, fence, data.encode(), due) for actor, version, fence, data, due, _ in rows]
+
+    def _records(self, rows: Sequence[Any]) -> list[Record]:
+        return [
+            (Record if origin is None or self._horizons.include(origin) else Unconfirmed)(
+                actor, version, fence, data.encode(), due
+            )
+            for actor, version, fence, data, due, origin in rows
+        ]
 
     def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int] | None]:
         statements: list[Statement] = [(_LOCK, self._namespace, " ".join(write.actor for write in writes))]
@@ -174,37 +245,34 @@ class _Session:
 
     def put(self, writes: Sequence[Write]) -> None:
         rows = [(one.actor, one.version + 1, one.fence, (one.data or b"").decode(), one.due) for one in writes]
-        try:
-            self._run((_BRIEF_WAIT,), (_PUT, self._namespace, json.dumps(rows, ensure_ascii=False)))
-        except Locked:
-            self._run(("ROLLBACK",))
-            raise
+        put = _PUT, self._namespace, json.dumps(rows, ensure_ascii=False)
+        [(self._horizon,)] = self._run((_BEFORE_PUT,), put, is_write=True)
+        if self._connection.completed != b"INSERT 0 %d" % len(rows):
+            self.rollback()
+            raise Rejected(f"{self._name}: a trigger has skipped the row")
 
-    def commit(self) -> None:
-        self._connection.notices.clear()
-        self._run(("COMMIT",))
-        # If the wait for a synchronous standby is cancelled, the server reports success, with a warning.
-        if any(notice.get(b"R") == b"SyncRepWaitForLSN" for notice in self._connection.notices):
-            raise StorageError(f"{self._name}: the wait for the synchronous standby was cancelled")
+    def commit(self, deadline: float) -> None:
+        self._run_commit(("COMMIT",), deadline=deadline)
+        self._horizons.add(self._horizon)
+
+    def rollback(self) -> None:
+        # A COMMIT would wait for the standby, because of the row locks.
+        self._run(("ROLLBACK",))
 
     def due(self, until: int, after: Due, limit: int) -> Sequence[Due]:
         statement = f"SELECT due, actor {_FROM} AND due <= $2 AND (due, actor) > ($3, $4) ORDER BY due, actor LIMIT $5"
         return [Due(*row) for row in self._query(statement, until, *after, limit)]
 
     def scan(self, after: str, limit: int) -> Sequence[Record]:
-        return _records(self._query(f"{_SELECT} AND actor > $2 ORDER BY actor LIMIT $3", after, limit))
+        return self._records(self._query(f"{_SELECT} AND actor > $2 ORDER BY actor LIMIT $3", after, limit))
 
     def freeze(self) -> None:
         self._begin(mode="repeatable read, read only", pause=_SNAPSHOT_PAUSE)
         self._is_frozen = True
 
     def close(self) -> None:
-        self._connection.close()
+        self._backends.close(self._connection)
 
 
 def _lock_id(namespace: str, actor: str) -> int:
     return int.from_bytes(blake2b(f"{namespace} {actor}".encode(), digest_size=8).digest()) >> 1
-
-
-def _records(rows: Sequence[Any]) -> list[Record]:
-    return [Record(actor, version, fence, data.encode(), due) for actor, version, fence, data, due in rows]

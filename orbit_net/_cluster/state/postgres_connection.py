@@ -6,17 +6,16 @@ import ssl
 import struct
 import time
 from contextlib import suppress
+from secrets import token_urlsafe
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-# isort: off
-# pg8000 comes first, so that it is the module that is reported as missing without the extra.
 from pg8000.core import Context, CoreConnection  # type: ignore[import-untyped]
 from pg8000.exceptions import DatabaseError  # type: ignore[import-untyped]
-import scramp  # type: ignore[import-untyped]
 
-# isort: on
 from orbit_net._cluster.state.backend import Unusable
+from orbit_net._cluster.state.postgres_scram import Scram
 from orbit_net._cluster.state.postgres_socket import addresses, open_socket, start_tls, tls_context
+from orbit_net._cluster.state.postgres_string import raw
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
@@ -35,6 +34,10 @@ _PERMANENT_IN_POOLER: Final = ("authentication failed", "no such ", "unsupported
 _OK, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
 _METHODS: Final = {3: "password", 5: "md5", _SASL: "scram-sha-256"}
 """The supported authentication requests, by their names in ``require_auth``."""
+_CANCEL_REQUEST: Final = struct.pack("!i", 80_877_102)
+_CANCEL_TIMEOUT: Final = 1.0
+"""Seconds for each step of cancelling a statement, after which the link counts as dead."""
+_HEADER: Final = struct.Struct("!ci")
 
 
 def sqlstate(error: BaseException) -> str:
@@ -61,29 +64,37 @@ def describe(error: BaseException) -> tuple[type[StorageError], str]:
 class PostgresConnection(CoreConnection):  # type: ignore[misc]
     """A pg8000 connection that enforces ``channel_binding`` and ``require_auth``, and keeps no state on the server."""
 
-    def __init__(self, settings: PostgresSettings, host: Host, connected: socket.socket) -> None:
+    def __init__(self, settings: PostgresSettings, host: Host, address: Any, connected: socket.socket) -> None:
         self.host = host
         self.socket = connected
+        self.is_direct = False
+        """Whether the peer is the backend itself, and not a pooler."""
+        self.tag = 0
+        """The number by which its backends are found."""
+        self.completed = b""
+        """The command tag of the last statement, such as ``INSERT 0 3``."""
         self._settings = settings
+        self._address = address
+        self._key = b""
+        self._buffer = bytearray()
         self._method = "none"
-        self._is_bound = self._is_verified = False
+        self._scram: Scram | None = None
         parameters = settings.parameters
         options = parameters.get("options", "")
         super().__init__(
-            settings.user,
-            database=settings.database,
+            raw(settings.user),
+            database=raw(settings.database),
             sock=connected,
             ssl_context=False,
-            application_name=parameters.get(
-                "application_name", parameters.get("fallback_application_name", "orbit_net")
+            application_name=raw(
+                parameters.get("application_name", parameters.get("fallback_application_name", "orbit_net"))
             ),
-            startup_params={"client_encoding": "UTF8"} | ({"options": options} if options.strip() else {}),
+            startup_params={"client_encoding": "UTF8"} | ({"options": raw(options)} if options.strip() else {}),
         )
         # A server can skip authentication, or end SCRAM before it has proved that it knows the password.
         try:
             self._check_method()
-            if self._method == _METHODS[_SASL] and not self._is_verified:
-                raise Unusable("the server did not complete SCRAM authentication")
+            self._check_verified()
         except Unusable:
             self.close()
             raise
@@ -92,22 +103,51 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
         """Check the requested method before any form of the password is sent."""
         code = int.from_bytes(data[:4])
         if code in _METHODS:
-            self._method, self._is_bound, self._is_verified = _METHODS[code], False, False
-            may_bind = self._settings.parameters.get("channel_binding") != "disable"
-            if code == _SASL and may_bind and isinstance(self.socket, ssl.SSLSocket):
-                # Before version 1.5, scramp takes the binding's data instead of the socket.
-                binding = getattr(scramp, "make_channel_binding", lambda *pair: pair)
-                self.channel_binding = binding("tls-server-end-point", self.socket)
-                self._is_bound = b"SCRAM-SHA-256-PLUS" in data[4:].split(b"\0")
+            self._method, self._scram = _METHODS[code], None
+            if code == _SASL:
+                may_bind = self._settings.parameters.get("channel_binding") != "disable"
+                encrypted = self.socket if may_bind and isinstance(self.socket, ssl.SSLSocket) else None
+                certificate = None if encrypted is None else encrypted.getpeercert(binary_form=True)
+                self._scram = Scram(data[4:], certificate, token_urlsafe(18).encode())
             self._check_method()
-            try:
-                self.password = self._settings.password(self.host).encode()
-            except ConfigurationError as error:
-                raise Unusable(f"the server requires a password, but none is set, and {error}") from None
-        elif code not in (_OK, _SASL_CONTINUE, _SASL_FINAL):
+            if self._scram is None:
+                self.password = raw(self._password())
+                super().handle_AUTHENTICATION_REQUEST(data, context)
+            else:
+                self.socket.sendall(_message(b"p", self._scram.first()))
+        elif code == _SASL_CONTINUE and self._scram is not None:
+            self.socket.sendall(_message(b"p", self._scram.final(data[4:], self._password())))
+        elif code == _SASL_FINAL and self._scram is not None:
+            self._scram.verify(data[4:])
+        elif code != _OK:
             raise Unusable(f"the server requires an authentication method that is not supported (code {code})")
-        super().handle_AUTHENTICATION_REQUEST(data, context)
-        self._is_verified = self._is_verified or code == _SASL_FINAL
+
+    def handle_BACKEND_KEY_DATA(self, data: bytes, context: Any) -> None:  # noqa: N802 - pg8000's signature
+        """Keep the process ID and the key for cancel requests."""
+        self._key = data
+
+    def handle_PARAMETER_STATUS(self, data: bytes, context: Any) -> None:  # noqa: N802 - pg8000's name
+        """Accept a user name that is not UTF-8."""
+        super().handle_PARAMETER_STATUS(data.decode(errors="replace").encode(), context)
+
+    def handle_COMMAND_COMPLETE(self, data: bytes, context: Any) -> None:  # noqa: N802 - pg8000's signature
+        """Keep the command tag."""
+        self.completed = data[:-1]
+
+    @property
+    def pid(self) -> int:
+        """The process ID that the peer has announced. A pooler makes one up."""
+        return int.from_bytes(self._key[:4])
+
+    def _password(self) -> str:
+        try:
+            return self._settings.password(self.host)
+        except ConfigurationError as error:
+            raise Unusable(f"the server requires a password, but none is set, and {error}") from None
+
+    def _check_verified(self) -> None:
+        if self._scram is not None and not self._scram.is_verified:
+            raise Unusable("the server did not complete SCRAM authentication")
 
     def _check_method(self) -> None:
         parameters, method = self._settings.parameters, self._method
@@ -115,26 +155,75 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
             is_listed = method in listed.replace("!", "").split(",")
             if is_listed == listed.startswith("!"):
                 raise Unusable(f"the server's authentication method is {method}, but require_auth is {listed}")
-        if parameters.get("channel_binding") == "require" and not self._is_bound:
+        if parameters.get("channel_binding") == "require" and not (self._scram and self._scram.is_bound):
             used = "with" if isinstance(self.socket, ssl.SSLSocket) else "without"
             raise Unusable(f"channel_binding=require, but the server offers none (method {method}, {used} TLS)")
 
-    def run(self, *statements: Statement) -> list[Any]:
+    def run(self, *statements: Statement, cancel_after: float | None = None) -> list[Any]:
         """Execute statements in one round trip, up to the first error, and return the rows of all.
 
         They are unnamed and end in a single Sync, so a pooler in transaction mode runs them on one server connection.
         pg8000 itself needs three round trips for each, between which a pooler may switch connections.
+
+        After ``cancel_after`` seconds without a response, the server is sent a cancel request. Its response follows.
         """
         self.socket.sendall(b"".join([*map(_encode, statements), _message(b"S")]))
         context = Context(statements[0][0])
         try:
-            self.handle_messages(context)
+            if cancel_after is None:
+                self._receive(context)
+            else:
+                self._receive_or_cancel(context, cancel_after)
         except Exception:
             if context.error is None:
                 raise
             # If the server has closed the connection, this is the reason.
             raise context.error from None
+        if context.error is not None:
+            raise context.error
         return context.rows or []
+
+    def _receive(self, context: Any) -> None:
+        """Handle the messages up to ReadyForQuery. The driver's own file cannot be read again after a timeout."""
+        buffer, kind = self._buffer, b""
+        while kind != b"Z":
+            while len(buffer) < _HEADER.size:
+                buffer += self._read()
+            kind, length = _HEADER.unpack_from(buffer)
+            while len(buffer) <= length:
+                buffer += self._read()
+            self.message_types[kind](bytes(buffer[_HEADER.size : length + 1]), context)
+            del buffer[: length + 1]
+
+    def _read(self) -> bytes:
+        if data := self.socket.recv(65_536):
+            return data
+        raise ConnectionError("closed by the server")
+
+    def _receive_or_cancel(self, context: Any, seconds: float) -> None:
+        usual = self.socket.gettimeout()
+        try:
+            self.socket.settimeout(max(seconds, 0.001))
+            self._receive(context)
+        except TimeoutError:
+            with suppress(OSError, Unusable):
+                self._cancel()
+            self.socket.settimeout(_CANCEL_TIMEOUT)
+            self._receive(context)
+        finally:
+            self.socket.settimeout(usual)
+
+    def _cancel(self) -> None:
+        """Send a CancelRequest. It needs a socket of its own, but no backend."""
+        parameters = self._settings.parameters
+        other = open_socket(self.socket.family, self._address, parameters, _CANCEL_TIMEOUT)
+        try:
+            if isinstance(self.socket, ssl.SSLSocket):
+                other = start_tls(other, self.socket.context, self.host, {**parameters, "sslmode": "require"})
+            other.sendall(_message(b"", _CANCEL_REQUEST + self._key))
+            other.recv(1)  # until it is closed, the request might still hit a later statement
+        finally:
+            other.close()
 
     def close(self) -> None:
         """Close the connection. Never raises, which would hide the error that is the reason for closing."""
@@ -159,7 +248,7 @@ def _encode(statement: Statement) -> bytes:
     return (
         _message(b"P", b"\0%s\0\0\0" % sql.encode())
         + _message(b"B", b"\0\0\0\0%s%s\0\0" % (struct.pack("!h", len(values)), bound))
-        + _message(b"D", b"P\0")
+        + (_message(b"D", b"P\0") if "SELECT" in sql else b"")
         + _message(b"E", bytes(5))
     )
 
@@ -232,11 +321,12 @@ class Connector:
         try:
             if context is not None:
                 connected = start_tls(next_step(), context, host, parameters)
-            connection = PostgresConnection(self._settings, host, next_step())
+            connection = PostgresConnection(self._settings, host, address, next_step())
             next_step()
-            [(is_standby, read_only)] = connection.run(
-                ("SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean",)
+            [(is_standby, read_only, pid)] = connection.run(
+                ("SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean, pg_backend_pid()",)
             )
+            connection.is_direct = pid == connection.pid
             if is_standby or (read_only and self._must_write):
                 raise StorageError(STANDBY if is_standby else "the server is read-only")
             connected.settimeout(self._timeout)

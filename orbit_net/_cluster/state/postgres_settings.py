@@ -9,6 +9,7 @@ import re
 import stat
 from dataclasses import dataclass, field
 from pathlib import Path
+from string import whitespace
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from orbit_net._base.text_files import encoding_of
@@ -77,7 +78,11 @@ class PostgresSettings:
         return find_password(Path(path), names, host.port, self.database, self.user)
 
     def __str__(self) -> str:
-        return f"the PostgreSQL database {self.database} at {','.join(map(str, self.hosts))}"
+        return _encodable(f"the PostgreSQL database {self.database} at {','.join(map(str, self.hosts))}")
+
+
+def _encodable(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()
 
 
 def user_file(name: str, on_windows: str = "") -> Path:
@@ -164,11 +169,11 @@ def _lines(path: Path) -> Iterator[tuple[int, str]]:
     """Yield the lines that are neither empty nor comments, with their numbers."""
     try:
         data = path.read_bytes()
-        text = data.decode(encoding_of(data))
+        text = data.decode(encoding_of(data), "surrogateescape")
     except OSError as error:
         raise ConfigurationError(f"cannot read {path}: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise ConfigurationError(f"{path} is not valid UTF-8") from None
+        raise ConfigurationError(f"{path} is not valid UTF-16") from None
     for number, line in enumerate(re.split(r"\r*\n|\r", text), 1):
         if line.strip() and not line.lstrip().startswith("#"):
             yield number, line.lstrip()
@@ -192,7 +197,8 @@ def find_password(path: Path, hosts: Collection[str], port: int, database: str, 
             if not entry[5]:
                 raise ConfigurationError(f"{path}:{number} has an empty password")
             return unescape(entry[5])
-    raise ConfigurationError(f"{path} has no entry for {' or '.join(hosts)}:{port}:{database}:{user}{malformed}")
+    missing = f"{' or '.join(hosts)}:{port}:{database}:{user}"
+    raise ConfigurationError(_encodable(f"{path} has no entry for {missing}{malformed}"))
 
 
 def find_service(name: str, paths: Sequence[Path]) -> dict[str, str]:
@@ -215,7 +221,7 @@ def find_service(name: str, paths: Sequence[Path]) -> dict[str, str]:
 
 
 def _add_line(parameters: dict[str, str], line: str) -> None:
-    name, equals, value = map(str.strip, line.partition("="))
+    name, equals, value = (part.strip(whitespace) for part in line.partition("="))
     if not equals:
         raise ConfigurationError("keyword=value is expected")
     if name == "service":

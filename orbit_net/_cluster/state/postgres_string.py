@@ -6,6 +6,7 @@ An error never quotes a value: with a wrongly escaped password, any part of the 
 from __future__ import annotations
 
 import re
+from string import whitespace
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote
 
@@ -103,7 +104,7 @@ class ConnectionString(NamedTuple):
 
 def parse(text: str) -> ConnectionString:
     """Parse a URL or a keyword/value string. Raises :class:`ConfigurationError` with the cause."""
-    text = text.strip()
+    text = text.strip(whitespace)
     if url := _URL.fullmatch(re.sub(r"[\t\r\n]", "", text)):
         return _parse_url(*url.groups())
     if re.match(r"[\w+:]+://", text) or "=" not in text:
@@ -143,11 +144,20 @@ def _parse_url(authority: str, path: str, query: str) -> ConnectionString:
     parameters: dict[str, str] = {}
     for name, value in {"user": user, "password": password, "host": names, "port": ports, "dbname": path}.items():
         if value:
-            add(parameters, name, unquote(value))
+            add(parameters, name, _decoded(value))
     pairs = [pair.partition("=") for pair in query.split("&") if pair]
-    given = [(unquote(name), unquote(value)) for name, _, value in pairs if value or name not in parameters]
+    given = [(unquote(name), _decoded(value)) for name, _, value in pairs if value or name not in parameters]
     _add_all(parameters, given, may_be_secret="@" in query)
     return ConnectionString(parameters, is_full_url=bool(user and parameters.get("host")))
+
+
+def _decoded(text: str) -> str:
+    return unquote(text, errors="surrogateescape")
+
+
+def raw(text: str) -> bytes:
+    """Return the bytes that a value was given as. To libpq, names and passwords need not be UTF-8."""
+    return text.encode(errors="surrogateescape")
 
 
 def _add_all(parameters: dict[str, str], pairs: Iterable[tuple[str, str]], *, may_be_secret: bool = False) -> None:

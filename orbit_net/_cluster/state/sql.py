@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from queue import Empty, SimpleQueue
 from threading import Lock
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from time import monotonic
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import anyio
 from anyio import to_thread
 
-from orbit_net._cluster.state.backend import PAGE, Locked, rejection
+from orbit_net._cluster.state.backend import PAGE, Locked, Rejected, rejection
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 
     from orbit_net._cluster.state.backend import Commit, Outcome
     from orbit_net._cluster.state.store import Write
@@ -22,14 +23,28 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 
+class NotConfirmed(StorageError):
+    """A transaction was committed, but the database has stopped waiting for its replica."""
+
+
+_ENDED: Final = (Locked, Rejected, NotConfirmed)
+
+
 class Session(Protocol):
-    """A blocking connection. Its methods raise :class:`StorageError`, after which it is closed."""
+    """A blocking connection. Its methods raise :class:`StorageError`, after which it is closed.
+
+    It stays open after :class:`Locked`, :class:`Rejected` and :class:`NotConfirmed`, which end its transaction.
+    A ``deadline`` is the time of :func:`time.monotonic` at which the caller stops waiting.
+    """
 
     def prepare(self) -> None:
         """Create the tables, or check their format."""
 
     def read(self, actors: Sequence[str]) -> Sequence[Record]:
         """Return the records that exist."""
+
+    def read_confirmed(self, actors: Sequence[str], deadline: float) -> Sequence[Record]:
+        """Return the records that exist, once they are as durable as an acknowledged commit."""
 
     def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int] | None]:
         """Start a transaction, lock these actors, and return the versions and fencing tokens of their records.
@@ -38,10 +53,13 @@ class Session(Protocol):
         """
 
     def put(self, writes: Sequence[Write]) -> None:
-        """Write the records, each with the next version. After :class:`Locked`, it has rolled back and stays open."""
+        """Write the records, each with the next version."""
 
-    def commit(self) -> None:
+    def commit(self, deadline: float) -> None:
         """Commit durably. Raises :class:`CommitFailed` if the transaction was certainly rolled back."""
+
+    def rollback(self) -> None:
+        """End a transaction that has written nothing."""
 
     def due(self, until: int, after: Due, limit: int) -> Sequence[Due]:
         """Read the reminder index."""
@@ -59,8 +77,9 @@ class Session(Protocol):
 class _Attempt:
     """Settles the race between a thread that is about to commit and a caller that times out."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout: float) -> None:
         self._lock = Lock()
+        self.deadline = monotonic() + timeout
         self.abandoned = self.committing = False
         self.stage = "waiting for a free connection"
         """What the thread is doing, for the message of a timeout."""
@@ -86,6 +105,10 @@ class _Pool:
         self._size = size
         self._timeout = timeout
         self._limiter = anyio.CapacityLimiter(size)
+        self._permits: SimpleQueue[None] = SimpleQueue()
+        """One for each connection. A thread keeps its permit after a timeout, but not its share of the limiter."""
+        for _ in range(size):
+            self._permits.put(None)
         self._lock = Lock()
         self._idle: list[Session] = []
 
@@ -93,7 +116,7 @@ class _Pool:
         self, work: Callable[[Session], Result], attempt: _Attempt | None = None, *, retry: bool = True
     ) -> Result:
         """Call ``work`` in a thread. After a timeout the thread ends by the connection's own timeouts."""
-        attempt = attempt or _Attempt()
+        attempt = attempt or _Attempt(self._timeout)
         try:
             with anyio.move_on_after(self._timeout):
                 return await to_thread.run_sync(
@@ -101,40 +124,55 @@ class _Pool:
                 )
         finally:
             attempt.abandon()
-        raise StorageError(f"a request to {self._name} timed out after {self._timeout:g} s while {attempt.stage}")
+        raise StorageError(self._timed_out(attempt))
 
     def _work(self, work: Callable[[Session], Result], attempt: _Attempt, retry: bool) -> Result:
-        earlier = ""
-        while True:
-            with self._lock:
-                idle = self._idle.pop() if self._idle else None
-            try:
-                attempt.stage = f"connecting{earlier}"
-                with self._borrowed(idle or self._connect()) as session:
-                    attempt.stage = f"waiting for a response{earlier}"
-                    return work(session)
-            except Locked:
-                raise
-            except StorageError as error:
-                earlier = f", after {error}"
-                # After a restart or a failover all connections are dead, and each could take a timeout to show it.
-                with self._lock:
-                    others, self._idle = self._idle, []
-                _close_all(others)
-                if idle is None or not retry or attempt.committing or attempt.abandoned:
-                    raise
-
-    @contextmanager
-    def _borrowed(self, session: Session) -> Iterator[Session]:
-        is_kept = False
         try:
-            yield session
-            with self._lock:
-                if is_kept := len(self._idle) < self._size:
-                    self._idle.append(session)
+            self._permits.get(timeout=max(attempt.deadline - monotonic(), 0))
+        except Empty:
+            raise StorageError(self._timed_out(attempt)) from None
+        try:
+            earlier = ""
+            while True:
+                with self._lock:
+                    idle = self._idle.pop() if self._idle else None
+                try:
+                    attempt.stage = f"connecting{earlier}"
+                    session = idle or self._connect()
+                    attempt.stage = f"waiting for a response{earlier}"
+                    return self._use(session, work)
+                except _ENDED:
+                    raise
+                except StorageError as error:
+                    earlier = f", after {error}"
+                    # After a restart or a failover all connections are dead, and each could take a timeout to show it.
+                    with self._lock:
+                        others, self._idle = self._idle, []
+                    _close_all(others)
+                    if idle is None or not retry or attempt.committing or attempt.abandoned:
+                        raise
         finally:
+            self._permits.put(None)
+
+    def _use(self, session: Session, work: Callable[[Session], Result]) -> Result:
+        is_usable = False
+        try:
+            result, is_usable = work(session), True
+        except _ENDED:
+            is_usable = True
+            raise
+        except (ValueError, OverflowError) as error:  # its text may quote a record
+            raise Rejected(f"{self._name} cannot store or return a value: {type(error).__name__}") from None
+        finally:
+            with self._lock:
+                if is_kept := is_usable and len(self._idle) < self._size:
+                    self._idle.append(session)
             if not is_kept:
                 session.close()
+        return result
+
+    def _timed_out(self, attempt: _Attempt) -> str:
+        return f"a request to {self._name} timed out after {self._timeout:g} s while {attempt.stage}"
 
     async def aclose(self) -> None:
         """Close the idle connections. Those in use are closed by their threads."""
@@ -182,9 +220,15 @@ class SqlBackend:
         """Return the records that exist."""
         return {record.actor: record for record in await self._pool.run(lambda session: session.read(actors))}
 
+    async def read_confirmed(self, actors: Sequence[str]) -> Mapping[str, Record]:
+        """Return the records that exist, once they are as durable as an acknowledged commit."""
+        attempt = _Attempt(self._timeout)
+        found = await self._pool.run(lambda session: session.read_confirmed(actors, attempt.deadline), attempt)
+        return {record.actor: record for record in found}
+
     async def write(self, commits: Sequence[Commit]) -> Sequence[Outcome]:
         """Apply the commits whose conditions hold. The outcome is unknown only once COMMIT has been sent."""
-        attempt = _Attempt()
+        attempt = _Attempt(self._timeout)
 
         def work(session: Session) -> Sequence[Outcome]:
             found = session.lock([write for commit in commits for write in commit])
@@ -201,17 +245,21 @@ class SqlBackend:
                 outcomes.append(rejected or [write.version + (write.data is not None) for write in commit])
                 if rejected is None:
                     accepted += [write for write in commit if write.data is not None]
-            if accepted:
-                try:
-                    session.put(accepted)
-                except Locked as error:
-                    return [error] * len(commits)
-                attempt.start_commit()
-            session.commit()
+            if not accepted:
+                session.rollback()
+                return outcomes
+            try:
+                session.put(accepted)
+            except Locked as error:
+                return [error] * len(commits)
+            attempt.start_commit()
+            session.commit(attempt.deadline)
             return outcomes
 
         try:
             return await self._pool.run(work, attempt)
+        except Rejected:
+            raise
         except StorageError as error:
             is_unknown = attempt.committing and not isinstance(error, CommitFailed)
             raise (CommitUnknown if is_unknown else CommitFailed)(str(error)) from None

@@ -9,10 +9,11 @@ import os
 import sqlite3
 from contextlib import closing, contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._cluster.state.backend import FORMAT, Unusable, check_format
+from orbit_net._cluster.state.backend import FORMAT, Rejected, Unusable, check_format
 from orbit_net._cluster.state.sql import SqlBackend
 from orbit_net._cluster.state.store import CommitFailed, Due, Record
 from orbit_net._cluster.wal import LocalFiles
@@ -20,7 +21,6 @@ from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
-    from pathlib import Path
 
     from orbit_net._cluster.state.store import Write
 
@@ -42,6 +42,8 @@ _SCHEMA: Final = f"""
 """
 _SELECT: Final = "SELECT actor, version, fence, CAST(data AS BLOB), due FROM actors"
 _PERMANENT: Final = ("SQLITE_NOTADB", "SQLITE_CORRUPT", "SQLITE_CANTOPEN", "SQLITE_READONLY")
+_OF_ROWS: Final = ("SQLITE_CONSTRAINT", "SQLITE_TOOBIG", "SQLITE_MISMATCH", "SQLITE_ERROR")
+"""Errors that one row can cause. The last is that of a function in a trigger or an index."""
 _creating: Final = Lock()
 
 
@@ -66,6 +68,12 @@ def _create(path: Path) -> None:
     LocalFiles().sync_directory(path.parent)
 
 
+def _sync_log(path: Path) -> None:
+    """Make the write-ahead log durable. SQLite shows a commit whose process was killed between its write and sync."""
+    with suppress(FileNotFoundError, PermissionError), closing(LocalFiles().open(Path(f"{path}-wal"))) as log:
+        log.sync()
+
+
 class _Session:
     """A :class:`~orbit_net._cluster.state.sql.Session`.
 
@@ -81,6 +89,7 @@ class _Session:
             self._connection = sqlite3.connect(
                 uri, uri=True, timeout=timeout, isolation_level=None, check_same_thread=False, cached_statements=512
             )
+            self._cursor = self._connection.cursor()
             try:
                 self._connection.executescript("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")
             except sqlite3.Error:
@@ -92,21 +101,34 @@ class _Session:
         try:
             yield
         except (sqlite3.Error, OSError) as error:
-            code = getattr(error, "sqlite_errorname", "")
-            kind = CommitFailed if code == "SQLITE_FULL" else Unusable if code.startswith(_PERMANENT) else StorageError
-            raise kind(f"{self._path}: {error}") from None
+            raise self._failure(error) from None
+
+    def _failure(self, error: Exception) -> StorageError:
+        code = getattr(error, "sqlite_errorname", "")
+        kind = CommitFailed if code == "SQLITE_FULL" else Unusable if code.startswith(_PERMANENT) else StorageError
+        return kind(f"{self._path}: {error}")
 
     def _run(self, statement: str, parameters: Sequence[object] = ()) -> list[Any]:
-        with self._translated():
-            return self._connection.execute(statement, parameters).fetchall()
+        try:
+            return self._cursor.execute(statement, parameters).fetchall()
+        except sqlite3.Error as error:
+            if not getattr(error, "sqlite_errorname", "").startswith(_OF_ROWS):
+                raise self._failure(error) from None
+            self.rollback()
+            raise Rejected(f"{self._path}: {error}") from None
 
     def prepare(self) -> None:
         if self._run("PRAGMA application_id") != [(_APPLICATION,)]:
             raise Unusable(f"{self._path} is empty or is not a state store: put the file back, or restore a backup")
         check_format(str(self._path), self._run("PRAGMA user_version")[0][0])
+        with self._translated():
+            _sync_log(self._path)
 
     def read(self, actors: Sequence[str]) -> Sequence[Record]:
         return [Record(*row) for row in self._run(f"{_SELECT} WHERE actor IN ({_marks('?', actors)})", actors)]
+
+    def read_confirmed(self, actors: Sequence[str], deadline: float) -> Sequence[Record]:
+        return self.read(actors)
 
     def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int]]:
         self._run("BEGIN IMMEDIATE")
@@ -125,9 +147,16 @@ class _Session:
             "data = excluded.data, due = excluded.due",
             [value for one in writes for value in (one.actor, one.version + 1, one.fence, one.data, one.due)],
         )
+        if self._cursor.rowcount != len(writes):
+            self.rollback()
+            raise Rejected(f"{self._path}: a trigger has skipped the row")
 
-    def commit(self) -> None:
+    def commit(self, deadline: float) -> None:
         self._run("COMMIT")
+
+    def rollback(self) -> None:
+        with self._translated():
+            self._connection.rollback()
 
     def due(self, until: int, after: Due, limit: int) -> Sequence[Due]:
         statement = "SELECT due, actor FROM actors WHERE due <= ? AND (due, actor) > (?, ?) ORDER BY due, actor LIMIT ?"
@@ -140,8 +169,9 @@ class _Session:
         self._run("BEGIN")
 
     def close(self) -> None:
-        with suppress(sqlite3.Error):
-            self._connection.close()
+        # While a cursor has a statement, closing the connection does not end its transaction.
+        with suppress(sqlite3.Error), closing(self._connection):
+            self._cursor.close()
 
 
 def _marks(mark: str, items: Sequence[object]) -> str:

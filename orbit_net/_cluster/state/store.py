@@ -96,7 +96,10 @@ class StateStore(Protocol):
     """
 
     async def load(self, actor: str) -> Record | None:
-        """Return an actor's record, with every commit that was acknowledged before; None if it never had one."""
+        """Return an actor's record, with every commit that was acknowledged before; None if it never had one.
+
+        The record is as durable as an acknowledged commit, even if the commit that wrote it had an unknown outcome.
+        """
 
     async def commit(self, writes: Sequence[Write]) -> Sequence[int]:
         """Check all conditions and apply all writes, atomically and durably; return each record's version afterwards.

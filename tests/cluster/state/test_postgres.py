@@ -302,17 +302,6 @@ async def test_postgres_standby_is_used_only_after_its_promotion(caplog):
     assert "= off" not in caplog.text
 
 
-async def test_commit_that_the_standby_has_not_confirmed_is_unknown():
-    cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
-    with replicated(fsync="off") as (primary, standby):
-        async with on(primary.url("postgres"), timeout=60) as store, anyio.create_task_group() as tasks:
-            await store.prepare()
-            standby.kill()
-            tasks.start_soon(anyio.to_thread.run_sync, primary.wait_for, cancel, "t")
-            with pytest.raises(CommitUnknown, match="synchronous standby"):
-                await store.commit([Write("A/a", 0, 0, b"1")])
-
-
 def test_postgres_failover_applies_each_acknowledged_operation_once():
     if missing := missing_postgres():
         pytest.skip(f"no {missing}")

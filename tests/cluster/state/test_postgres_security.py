@@ -3,6 +3,7 @@
 import struct
 import sys
 from contextlib import suppress
+from urllib.parse import quote
 
 import anyio
 import pytest
@@ -19,6 +20,7 @@ hostssl all client-1 127.0.0.1/32 cert
 hostnossl all tls_only 127.0.0.1/32 reject
 host all tls_only,trusted 127.0.0.1/32 trust
 host all cleartext 127.0.0.1/32 password
+host all +hashed 127.0.0.1/32 md5
 """
 
 
@@ -31,7 +33,7 @@ def anyio_backend():
 @pytest.fixture(scope="module")
 def server(site):
     with postgres(site.server, ca=site.authority, rules=RULES, fsync="off") as made:
-        for role in ("client-1", "tls_only", "trusted", "cleartext"):
+        for role in ("client-1", "tls_only", "trusted", "cleartext", "hashed"):
             made.sql(f"CREATE ROLE \"{role}\" LOGIN SUPERUSER PASSWORD '{PASSWORD}'")
         yield made
 
@@ -129,6 +131,16 @@ async def test_client_certificate_must_be_from_the_servers_ca_and_may_contain_it
         await connect(f"{text}/stranger.crt sslkey={files}/stranger.key")
 
 
+async def test_statement_is_cancelled_over_tls_and_its_connection_stays_usable(server):
+    def sleep(session):
+        with pytest.raises(StorageError, match="SQLSTATE 57014"):
+            session._run(("SELECT pg_sleep(60)",), cancel_after=0.2)
+        return session._run(("SELECT 1",))
+
+    async with store_of(state={"postgres": f"{base(server)} sslmode=require"}) as store:
+        assert await store.backend._pool.run(sleep) == [[1]]
+
+
 @pytest.mark.parametrize(
     ("user", "good", "bad"),
     [("orbit", "scram-sha-256", "md5,none"), ("cleartext", "!md5", "!password"), ("trusted", "none", "!none")],
@@ -137,6 +149,53 @@ async def test_require_auth_rejects_other_authentication_methods(server, user, g
     assert (await connect(f"{base(server)} user={user} require_auth={good}"))[0] == user
     with pytest.raises(Unusable, match=f"require_auth is {bad}"):
         await connect(f"{base(server)} user={user} require_auth={bad}")
+
+
+PASSWORDS = [
+    "two\twords",
+    "key-\U0001f511\u00a0",  # not in Unicode 3.2, so the space is not mapped either
+    "\u05e9\u05dc-abc\u00a0",  # both directions
+    "\u05e9\u00a0\u05dc",
+    "\u05e9\u00a01",
+    "gru\u0308n\u00ad\u200b\u2168",
+    "\u00ad",  # mapped to nothing
+    "a\u0340",  # prohibited, but not after normalization
+    "\u2135\u05d0",  # of both directions, but not after normalization
+]
+
+
+async def test_password_is_prepared_as_the_server_does_it(server):
+    roles = [f"CREATE ROLE u{number} LOGIN PASSWORD '{password}'" for number, password in enumerate(PASSWORDS)]
+    server.sql(";".join([*roles, "GRANT pg_read_all_data TO " + ",".join(f"u{n}" for n in range(len(roles)))]))
+    await connect(base(server))
+    for number, password in enumerate(PASSWORDS):
+        assert (await connect(f"{base(server)} user=u{number} password='{password}'"))[0] == f"u{number}"
+
+
+@pytest.mark.parametrize("method", ["scram-sha-256", "md5"])
+async def test_names_that_are_not_ascii_work_in_urls_and_the_password_file(server, tmp_path, monkeypatch, method):
+    name, password = f"jörg,=\U0001f511\u05e9{method}", "grün\U0001f511\u00a0"
+    membership = "IN ROLE hashed" if method == "md5" else ""
+    server.sql(f"SET password_encryption = '{method}'; CREATE ROLE \"{name}\" LOGIN PASSWORD '{password}' {membership}")
+    server.sql(f'CREATE DATABASE "{name}" OWNER "{name}"')
+    (tmp_path / "passwords").touch(0o600)
+    (tmp_path / "passwords").write_text(f"*:*:{name}:{name}:{password}\n", "utf-8")
+    monkeypatch.setenv("PGPASSFILE", str(tmp_path / "passwords"))
+    rest = f"127.0.0.1:{server.port}/{quote(name)}?require_auth={method}"
+    for text in (
+        f"postgresql://{quote(name)}:{quote(password)}@{rest}",
+        f"postgresql://{name}@{rest}",
+        f"host=127.0.0.1 port={server.port} user={name} password={password}",
+    ):
+        assert (await connect(text))[0] == name
+
+
+async def test_password_and_user_need_not_be_utf_8(server):
+    database = server.new_database("ENCODING SQL_ASCII TEMPLATE template0")
+    create = r"format('CREATE ROLE %I LOGIN SUPERUSER PASSWORD %L', E'caf\xe9', E'cl\xe9')"
+    server.sql(f"DO $$ BEGIN EXECUTE {create}; END $$", database)
+    async with store_of(state={"postgres": f"postgresql://caf%E9:cl%E9@127.0.0.1:{server.port}/postgres"}) as store:
+        assert await store.load("A/a") is None
 
 
 async def test_requirepeer_rejects_a_socket_owned_by_another_user(server):
@@ -187,6 +246,9 @@ def request(code, body=b""):
     [
         (request(3), "sslmode=disable require_auth=scram-sha-256", Unusable, "method is password"),
         (request(10, b"SCRAM-SHA-256\0\0") + request(0) + b"Z\0\0\0\5I", "sslmode=disable", Unusable, "complete SCRAM"),
+        (request(10, b"SCRAM-SHA-256\0\0") + request(12, b"v="), "sslmode=disable", Unusable, "signature is wrong"),
+        (request(10, b"SCRAM-SHA-256\0\0") + request(11, b"r=x,s=,i=1"), "sslmode=disable", StorageError, "invalid"),
+        (request(10, b"SCRAM-SHA-256-PLUS\0\0"), "sslmode=disable", Unusable, "no supported SASL mechanism"),
         (request(7), "sslmode=disable", Unusable, "not supported"),
         (b"", "sslmode=require", StorageError, "closed by the server"),  # as a proxy does while its server is down
     ],

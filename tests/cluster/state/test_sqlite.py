@@ -26,6 +26,14 @@ async def test_sqlite_file_is_private_and_created_on_first_use(tmp_path):
     assert os.name != "posix" or (tmp_path / "state.db").stat().st_mode & 0o777 == 0o600
 
 
+async def test_write_ahead_log_of_a_killed_process_is_synced_before_it_is_read(tmp_path, monkeypatch):
+    folder, synced = unpack("state-1", tmp_path) / "sqlite", []
+    monkeypatch.setattr(sqlite.LocalFiles, "_sync", staticmethod(lambda file: synced.append(os.fstat(file).st_ino)))
+    async with store_of(data=folder) as store:
+        await store.prepare()
+        assert synced == [(folder / "state.db-wal").stat().st_ino]
+
+
 async def test_sqlite_store_in_format_version_1_opens_with_its_write_ahead_log(tmp_path):
     async with store_of(data=unpack("state-1", tmp_path) / "sqlite") as store:
         assert await store.scan(limit=5) == [

@@ -1,0 +1,49 @@
+"""Determines which rows of a PostgreSQL primary its synchronous standby certainly has. No I/O.
+
+A commit becomes visible without the standby's confirmation if its wait is cancelled, its backend is terminated, or the
+primary restarts. Nothing in its rows shows that, and a failover loses them. But the WAL is replicated in order, so a
+confirmed commit also confirms every transaction that its snapshot saw as finished. A row's ``xmin`` is the transaction
+that wrote it.
+
+Transaction IDs are compared only within one run of a server: after a restore or a failover they may be used again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+_RUN: Final = "extract(epoch FROM pg_postmaster_start_time())"
+HORIZON: Final = f"concat_ws(' ', {_RUN}, txid_current(), txid_current_snapshot())"
+"""SQL for the transactions that the current one confirms, if it writes to the WAL and its commit is confirmed."""
+ORIGIN: Final = f"""
+    CASE WHEN current_setting('synchronous_standby_names') <> ''
+    THEN concat_ws(' ', {_RUN}, txid_snapshot_xmax(txid_current_snapshot()), xmin) END
+"""
+"""SQL for the transaction that wrote a row. Null without synchronous replication, where a visible row is durable."""
+_KEPT: Final = 8
+"""Concurrent commits do not see each other, so the last horizon does not include all earlier ones."""
+
+
+class Horizons:
+    """The horizons of a node's latest confirmed commits. Several threads may use it."""
+
+    def __init__(self) -> None:
+        self._latest: deque[str] = deque(maxlen=_KEPT)
+
+    def add(self, horizon: str) -> None:
+        """Record the value of :data:`HORIZON` in a transaction whose commit was confirmed."""
+        self._latest.appendleft(horizon)
+
+    def include(self, origin: str) -> bool:
+        """Return whether a row with this value of :data:`ORIGIN` is known to be replicated."""
+        run, upcoming, xmin = origin.split()
+        # xmin has only the low 32 bits. A row from before a wraparound may seem newer than it is, but never older.
+        writer = int(upcoming) - (int(upcoming) - int(xmin)) % 2**32
+        for horizon in self._latest.copy():
+            its_run, own, snapshot = horizon.split()
+            _, end, running = snapshot.split(":")
+            had_finished = writer < int(end) and str(writer) not in running.split(",")
+            if its_run == run and (had_finished or writer == int(own)):
+                return True
+        return False
