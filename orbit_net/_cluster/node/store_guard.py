@@ -354,7 +354,7 @@ class StoreGuard:
         witnesses, lost = {*self._verified, *self._saved, *self._expected}, list[str]()
 
         async def compare(actor: str, version: int) -> None:
-            record = await self._database.load(actor)
+            record = await self._database.peek(actor)
             if record is None or record.version < version:
                 now = "no record" if record is None else f"version {record.version}"
                 lost.append(f"{actor} had version {version} in {self._name}, and now has {now}")
