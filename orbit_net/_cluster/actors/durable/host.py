@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._base.validation import Timeout
+    from orbit_net._cluster.actors.actor_server import ActorServer
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import LinkSettings
@@ -47,6 +48,7 @@ Other = TypeVar("Other")
 class HostNode(Sender, Protocol):
     """The part of :class:`ActorNode` that durable actors use."""
 
+    actors: ActorServer
     settings: LinkSettings
     store: StateStore | None
 

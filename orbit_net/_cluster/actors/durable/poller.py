@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -10,6 +11,7 @@ import anyio
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.actors.durable.backlog import PAGE, Backlog, Budget, Cohort, Permit, cohort_of
 from orbit_net._cluster.actors.durable.clock_mark import BEYOND, is_stranded, read_mark, write_mark
 from orbit_net._cluster.actors.durable.reminders import CLOCK_STEP
 from orbit_net._cluster.model.message import REMIND
@@ -25,9 +27,16 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
-_PAGE: Final = 256
-_CONCURRENT: Final = 256
-"""Maximum actors that one node wakes at a time."""
+_POLL_PAGES: Final = 4
+"""Maximum pages that one poll reads. A sweep reads the rest."""
+_OVERLAP: Final = 2_000
+"""Milliseconds by which polls overlap during a backlog, for reminders that are already due when they are saved."""
+_SWEEP_PAUSE: Final = 0.25
+"""Seconds until the next sweep, for each page of the last one."""
+_MAX_BACKLOGS: Final = 8
+"""Maximum waiting cohorts of one actor type."""
+_SLOW: Final = 0.25
+"""Seconds after which an invocation counts as slow."""
 _GAP: Final = 0.01
 """Minimum seconds between two reads of the index."""
 _MARK_INTERVAL: Final = 10.0
@@ -41,6 +50,10 @@ class ReminderPoller:
 
     Every node polls for the types that it hosts, which needs no leader. The actor decides from its own record whether a
     reminder is due, so a duplicate invocation does nothing.
+
+    Reading never waits for invocations. An actor that the :class:`Budget` does not admit joins the :class:`Backlog` of
+    its cohort, which has a task of its own. An entry stays in the index until its reminder has fired, so when more than
+    a few pages are due, polls read only the newly due entries, and an occasional *sweep* reads the older ones.
     """
 
     def __init__(self, host: Host) -> None:
@@ -50,7 +63,16 @@ class ReminderPoller:
         self._next = inf
         """The time of the next poll of the index, on the event loop's clock."""
         self._sooner = Signal()
-        self._finished = Signal()
+        self._budget = Budget()
+        self._freed = Signal()
+        self._backlogs: dict[str, dict[Cohort, Backlog]] = {}
+        """The waiting cohorts, by actor type."""
+        self._front: int | None = None
+        """The due time at which polls start, or None for the start of the index."""
+        self._skipped: Due | None = None
+        """The entry at which a poll stopped early, until a sweep continues from there."""
+        self._next_sweep = inf
+        self._is_sweeping = False
         self._waking: dict[str, bool] = {}
         """The actors being invoked, and whether a poll has skipped them for that reason."""
         self._failed: dict[str, float] = {}
@@ -94,18 +116,67 @@ class ReminderPoller:
                     await self._sooner.wait()
 
     async def _poll(self, store: StateStore) -> None:
+        """Read a few pages: from the start of the index, or from ``_front`` if there is a backlog."""
         host = self._host
-        until = int((host.clock() + self.interval) * 1_000)
-        after: Due | None = None
-        while host.node.status is NodeStatus.ACTIVE:
-            page = await store.due(until, after=after, limit=_PAGE)
-            for after in page:
-                if after.due > host.now():
-                    self.expect(after.due)
-                    return
-                await self._start(after.actor)
-            if len(page) < _PAGE:
-                return
+        now, until = host.now(), int((host.clock() + self.interval) * 1_000)
+        front = None if self._front is None else min(self._front, now + 1)  # the clock may have been set back
+        after = None if front is None else Due(front, "")
+        for _ in range(_POLL_PAGES):
+            if (after := await self._read_page(store, after, until)) is None:
+                if front is not None and self._front is not None:
+                    self._front = max(front, now - _OVERLAP)
+                break
+        else:
+            assert after is not None
+            self._front = now + 1
+            self._skipped = min(after, self._skipped or after)
+            if front is None:
+                self._next_sweep = inf
+            self._poll_in(0)
+        if self._front is not None and not self._is_sweeping and host.node.status is NodeStatus.ACTIVE:
+            if self._skipped is not None or anyio.current_time() >= self._next_sweep:
+                self._is_sweeping = True
+                host.start_soon(self._sweep, store)
+            else:
+                self._poll_in(self._next_sweep - anyio.current_time())
+
+    async def _sweep(self, store: StateStore) -> None:
+        """Read all due entries if it is time for that, or else those that polls have skipped."""
+        after = None if anyio.current_time() >= self._next_sweep else self._skipped
+        self._skipped = None
+        is_whole, until, pages = after is None, self._host.now(), 1
+        try:
+            while (after := await self._read_page(store, after, until)) is not None:
+                pages += 1
+            pause = anyio.current_time() + pages * _SWEEP_PAUSE
+            if is_whole or self._next_sweep == inf:
+                self._next_sweep = pause
+            if is_whole and pages <= _POLL_PAGES and self._skipped is None:
+                self._front = None
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            self._retry_reading(error)
+        finally:
+            self._is_sweeping = False
+            self._poll_in(0)
+
+    def _retry_reading(self, error: Exception) -> None:
+        self._warn("the reminder index", error)
+        self._next_sweep = anyio.current_time() + _RETRY
+        self._poll_in(_RETRY)
+
+    async def _read_page(self, store: StateStore, after: Due | None, until: int) -> Due | None:
+        """Invoke or queue the due actors of one page. Returns the entry to continue after, or None at the end."""
+        if self._host.node.status is not NodeStatus.ACTIVE:
+            return None
+        page = await store.due(until, after=after, limit=PAGE)
+        now = self._host.now()
+        for entry in page:
+            if entry.due > now:
+                self.expect(entry.due)
+                return None
+            if (reference := self._to_wake(entry.actor)) is not None:
+                self._offer(store, entry, reference, now)
+        return page[-1] if len(page) == PAGE else None
 
     async def _check_clock(self, store: StateStore) -> None:
         """Advance the clock mark, or start correcting reminders if it is in the future."""
@@ -132,7 +203,7 @@ class ReminderPoller:
         _log.warning(text, (self._mark - host.now()) / 1_000)
         try:
             is_whole = True
-            while page := await store.due(BEYOND - 1, after=after, limit=_PAGE):
+            while page := await store.due(BEYOND - 1, after=after, limit=PAGE):
                 for after in page:
                     if await is_stranded(store, after.actor, host.now()):
                         reference = reference_of(after.actor)
@@ -152,33 +223,91 @@ class ReminderPoller:
         self._is_correcting = False
         self._poll_in(0)
 
-    async def _start(self, actor: str) -> None:
+    def _to_wake(self, actor: str) -> AddressableReference | None:
+        """Return the reference of a due actor, unless this node must not invoke it now."""
         if actor in self._waking:
             self._waking[actor] = True
-            return
+            return None
         if actor in self._failed:
             self._poll_in(self._failed[actor] - anyio.current_time())
-            return
+            return None
         try:
             reference = reference_of(actor)
         except ValueError as error:
             self._warn(actor, error)
-            return
-        if reference.addressable_type in self._host.durable_types:
-            while len(self._waking) >= _CONCURRENT:
-                await self._finished.wait()
-            self._waking[actor] = False
-            self._host.start_soon(self._wake, actor, reference)
+            return None
+        return reference if reference.addressable_type in self._host.durable_types else None
 
-    async def _wake(self, actor: str, reference: AddressableReference) -> None:
+    def _offer(self, store: StateStore, entry: Due, reference: AddressableReference, now: int) -> None:
+        """Invoke an actor, or add it to the backlog of its cohort. Never waits, so that reading continues."""
+        cohort = cohort_of(reference.addressable_type, entry.due, now)
+        backlogs = self._backlogs.setdefault(cohort.actor_type, {})
+        if any(backlog.has(entry) for backlog in backlogs.values()):
+            return
+        if cohort not in backlogs:
+            if self._budget.admits(cohort):
+                self._start(cohort, entry.actor, reference)
+                return
+            if len(backlogs) >= _MAX_BACKLOGS:
+                del backlogs[min(one for one in backlogs if one.second)]  # a later pass finds these as old ones
+            backlogs[cohort] = Backlog()
+            self._host.start_soon(self._work_off, store, cohort, backlogs[cohort])
+            self._freed.set()
+        backlogs[cohort].add(entry)
+
+    async def _work_off(self, store: StateStore, cohort: Cohort, backlog: Backlog) -> None:
+        """Invoke the actors of a backlog in order, as the budget allows."""
+        backlogs = self._backlogs[cohort.actor_type]
+        try:
+            while backlogs.get(cohort) is backlog and self._host.node.status is NodeStatus.ACTIVE:
+                if not backlog.queue:
+                    if backlog.unread is None:
+                        break
+                    await self._refill(store, cohort, backlog)
+                elif not self._budget.admits(cohort):
+                    await self._freed.wait()
+                elif (reference := self._to_wake(actor := backlog.pop().actor)) is not None:
+                    self._start(cohort, actor, reference)
+            self._poll_in(10 * _GAP)  # for the entries that the backlog did not take
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            self._retry_reading(error)
+        finally:
+            if backlogs.get(cohort) is backlog:
+                del backlogs[cohort]
+
+    async def _refill(self, store: StateStore, cohort: Cohort, backlog: Backlog) -> None:
+        """Read the next page of a backlog's range."""
+        assert backlog.unread is not None
+        after, last = backlog.unread
+        page = await store.due(last.due, after=after, limit=PAGE)
+        for entry in page:
+            reference = self._to_wake(entry.actor) if entry <= last else None
+            if reference is not None and reference.addressable_type == cohort.actor_type:
+                backlog.push(entry)
+        after = min(page[-1], last) if len(page) == PAGE else last
+        last = backlog.unread[1]  # it may have grown during the read
+        backlog.unread = (after, last) if after < last else None
+
+    def _start(self, cohort: Cohort, actor: str, reference: AddressableReference) -> None:
+        self._waking[actor] = False
+        self._host.start_soon(self._wake, actor, reference, self._budget.acquire(cohort))
+
+    async def _wake(self, actor: str, reference: AddressableReference, permit: Permit) -> None:
+        cancel_timer = self._host.call_later(_SLOW, partial(self._mark_slow, reference, permit))
         try:
             if not await self._invoke(actor, reference):
                 self._failed[actor] = anyio.current_time() + _RETRY
                 self._poll_in(_RETRY)
         finally:
+            cancel_timer()
             if self._waking.pop(actor):
                 self._poll_in(10 * _GAP)
-            self._finished.set()
+            self._budget.release(permit)
+            self._freed.set()
+
+    def _mark_slow(self, reference: AddressableReference, permit: Permit) -> None:
+        self._budget.mark_slow(permit, is_local=self._host.node.actors.hosts(reference))
+        self._freed.set()
 
     async def _invoke(self, actor: str, reference: AddressableReference) -> bool:
         """Have an actor fire its due reminders, and return whether it responded."""
