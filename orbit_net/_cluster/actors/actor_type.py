@@ -188,24 +188,35 @@ def reentrant(function: Function) -> Function:
     return function
 
 
-def stored_as(name: str) -> Callable[[Class], Class]:
-    """Let a renamed class keep its former name in the state store and between nodes. Subclasses do not inherit it.
+class StoredAs(NamedTuple):
+    """The result of :func:`stored_as`: a class decorator, and the metadata of a field's annotation."""
 
-    Use it on an actor class, or on a dataclass that is a member of a union in an actor's state.
+    name: str
+
+    def __call__(self, kind: Class) -> Class:
+        """Set the stored name of a class."""
+        setattr(kind, _STORED_AS, self.name)
+        return kind
+
+
+def stored_as(name: str) -> Callable[[Class], Class]:
+    """Let a renamed class or field keep its former name in the state store and between nodes.
+
+    Decorate an actor class with it, or a dataclass that is a member of a union in an actor's state. Subclasses do not
+    inherit that name. For a field of a dataclass, ``TypedDict`` or ``NamedTuple``, put it in ``Annotated``.
 
     Example::
+
+        @dataclass
+        class Purse:
+            balance: Annotated[int, stored_as("credit")] = 0
 
         @stored_as("Wallet")
         class Account(Actor[Purse]): ...
     """
     if type(name) is not str or not name:
-        raise ConfigurationError('stored_as needs the former name of the class, as in @stored_as("Wallet")')
-
-    def mark(kind: Class) -> Class:
-        setattr(kind, _STORED_AS, name)
-        return kind
-
-    return mark
+        raise ConfigurationError('stored_as needs the former name of the class or field, as in stored_as("Wallet")')
+    return StoredAs(name)
 
 
 def name_of(kind: type) -> str:

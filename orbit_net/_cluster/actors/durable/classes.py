@@ -11,12 +11,12 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
 from importlib import import_module
-from types import MemberDescriptorType
-from typing import TYPE_CHECKING, Any, Final
+from types import MemberDescriptorType, UnionType
+from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_origin, get_type_hints
 
 import betterproto2
 
-from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.actor_type import StoredAs, name_of
 from orbit_net._cluster.actors.durable.attributes import is_kept, shared_attributes
 from orbit_net._cluster.actors.durable.compiled import compiled
 from orbit_net._cluster.actors.durable.conversion import (
@@ -32,9 +32,10 @@ from orbit_net._cluster.actors.durable.conversion import (
 )
 from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, tag_of
 from orbit_net._cluster.actors.durable.unknown_fields import MessageRest, without_dropped_names
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 _MISSING: Final[Any] = dataclasses.MISSING
 _SECOND_OF_ONEOF: Final = "another field of its oneof is set too"
@@ -43,6 +44,60 @@ _SECOND_OF_ONEOF: Final = "another field of its oneof is set too"
 def is_message(kind: Any) -> bool:
     """Return whether an annotation is a protobuf message class, of this library or of Google's."""
     return isinstance(kind, type) and (issubclass(kind, betterproto2.Message) or hasattr(kind, "SerializeToString"))
+
+
+def hints_of(annotated: Any, *, include_extras: bool = False) -> dict[str, Any]:
+    """Return the evaluated annotations of a class or function. Raises :class:`ConfigurationError`."""
+    try:
+        return get_type_hints(annotated, include_extras=include_extras)
+    except (NameError, TypeError, AttributeError) as error:
+        raise ConfigurationError(
+            f"cannot evaluate the annotations of {annotated.__qualname__}: {error}; "
+            "their names must exist at module level, outside 'if TYPE_CHECKING'"
+        ) from None
+
+
+def stored_name(kind: Any, field: str) -> str:
+    """Return the name of a field of a dataclass, ``TypedDict`` or ``NamedTuple`` in the store and between nodes.
+
+    That is the name in its ``Annotated[..., stored_as(name)]``, or else its own. Raises :class:`ConfigurationError`.
+    """
+    return stored_names(kind, [field])[field]
+
+
+def stored_names(kind: Any, fields: Iterable[str]) -> dict[str, str]:
+    """Return the :func:`stored_name` of each field. Raises :class:`ConfigurationError` if two have the same."""
+    hints = hints_of(kind, include_extras=True)
+    owners: dict[str, str] = {}
+    for field in fields:
+        place = f"{kind.__name__}.{field}"
+        name, *others = set(_former_names(hints.get(field), place)) or {field}
+        if others:
+            raise ConfigurationError(f"{place} has several stored names; keep only the one that the store has")
+        if name == INLINE != field:
+            raise ConfigurationError(f"{place} cannot be stored as {INLINE!r}, which names the class of an object")
+        if owners.setdefault(name, field) != field:
+            raise ConfigurationError(
+                f"{kind.__name__}.{owners[name]} and {place} are both stored as {name!r}; "
+                "give the new field another name, or an unused one in stored_as"
+            )
+    return {field: name for name, field in owners.items()}
+
+
+def _former_names(hint: Any, place: str, *, is_item: bool = False) -> Iterator[str]:
+    """Yield the names of ``stored_as`` in an annotation, also inside ``| None`` and ``NotRequired``."""
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        for mark in arguments[1:]:
+            if isinstance(mark, StoredAs):
+                if is_item:
+                    raise ConfigurationError(f"stored_as must annotate the whole field {place}, and not its items")
+                yield mark.name
+        arguments = arguments[:1]
+    elif isinstance(origin, type) and origin is not UnionType:
+        is_item = True
+    for one in arguments:
+        yield from _former_names(one, place, is_item=is_item)
 
 
 def _check_tag(shape: Shape, value: Any) -> None:
@@ -57,11 +112,14 @@ def renamed(tag: str, expected: str) -> Mismatch:
 
 
 def _object_reader(
-    shape: Shape, fields: Mapping[str, Converter], required: Collection[str]
+    shape: Shape, fields: Mapping[str, Converter], keys: Mapping[str, str], required: Collection[str]
 ) -> Callable[[Any], tuple[dict[str, Any], dict[str, Any] | None]]:
-    """Return a function from a JSON object to the values of its known fields, and the JSON of the others or None."""
-    readers = [(name, f".{name}", one.plain, one.decode) for name, one in fields.items()]
-    name, needed = shape.kind.__name__, frozenset(required)
+    """Return a function from a JSON object to the values of its known fields, and the JSON of the others or None.
+
+    ``keys`` has the key in that object of each field.
+    """
+    readers = [(name, keys[name], f".{keys[name]}", one.plain, one.decode) for name, one in fields.items()]
+    name, needed, known = shape.kind.__name__, frozenset(required), {*keys.values(), INLINE}
 
     def read(value: Any) -> tuple[dict[str, Any], dict[str, Any] | None]:
         if type(value) is not dict:
@@ -70,30 +128,33 @@ def _object_reader(
             if shape.fields is not None:
                 _check_tag(shape, value)
         given, unknown = {}, None
-        for field, step, plain, decode in readers:
-            if field in value:
-                one = value[field]
+        for field, key, step, plain, decode in readers:
+            if key in value:
+                one = value[key]
                 given[field] = one if type(one) is plain else within(step, decode, one)
         if len(given) != len(value):
             if shape.fields is not None:
                 _check_tag(shape, value)
-            unknown = {key: one for key, one in value.items() if key not in fields and key != INLINE} or None
+            unknown = {key: one for key, one in value.items() if key not in known} or None
             if unknown and visitor.get() is None:
                 raise Mismatch(f"{name} has no field {next(iter(unknown))!r:.80}")
         if len(given) != len(readers) and not needed <= given.keys():
-            raise Mismatch(f"the field {next(one for one in required if one not in given)!r} of {name} is missing")
+            missing = next(keys[one] for one in required if one not in given)
+            raise Mismatch(f"the field {missing!r} of {name} is missing")
         return given, unknown
 
     return read
 
 
-def _defaults(fields: Mapping[str, Converter], makers: Mapping[str, Callable[[], Any]]) -> Callable[[], dict[str, Any]]:
+def _defaults(
+    fields: Mapping[str, Converter], keys: Mapping[str, str], makers: Mapping[str, Callable[[], Any]]
+) -> Callable[[], dict[str, Any]]:
     @cache
     def defaults() -> dict[str, Any]:
         found = {}
         for name, make in makers.items():
             with suppress(Mismatch):  # such as None for an int, which no JSON can equal
-                found[name] = fields[name].encode(make())
+                found[keys[name]] = fields[name].encode(make())
         return found
 
     return defaults
@@ -107,10 +168,11 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         for one in declared
         if one.default is not _MISSING or one.default_factory is not _MISSING
     }
-    shape = Shape(kind, name_of(kind), tuple(fields), _defaults(fields, makers))
-    read = _object_reader(shape, fields, [one.name for one in declared if one.init and one.name not in makers])
+    keys = stored_names(kind, fields)
+    shape = Shape(kind, name_of(kind), tuple(keys.values()), _defaults(fields, keys, makers))
+    read = _object_reader(shape, fields, keys, [one.name for one in declared if one.init and one.name not in makers])
     later = [one.name for one in declared if not one.init]
-    writers = [(name, f".{name}", one.plain, one.encode) for name, one in fields.items()]
+    writers = [(name, keys[name], f".{name}", one.plain, one.encode) for name, one in fields.items()]
     names, has_dict = frozenset(fields), any("__dict__" in vars(one) for one in kind.__mro__)
     shared = shared_attributes(kind) if stored else {}
     # Assignments bypass the constructor, which may reject or change them on reading.
@@ -121,9 +183,9 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         if type(value) is not kind:  # a subclass would lose its class and its own fields
             raise unexpected(kind.__name__, value)
         written = {}
-        for name, step, plain, write in writers:
+        for name, key, step, plain, write in writers:
             one = getattr(value, name, _MISSING)
-            written[name] = one if type(one) is plain else within(step, write, one)
+            written[key] = one if type(one) is plain else within(step, write, one)
         active = visitor.get()
         if reads_back or (checks_attributes and not names.issuperset(value.__dict__)):
             if active is None:
@@ -138,7 +200,7 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         copy = decode(written)
         if not stored:
             return
-        for name, step, _, write in writers:
+        for name, _, step, _, write in writers:
             mine, other = getattr(value, name), getattr(copy, name, _MISSING)
             if mine != other and within(step, write, mine) != within(step, write, other):
                 raise Mismatch(f"the constructor of {kind.__name__} would change it on reading", step)
@@ -189,7 +251,8 @@ def has_own_constructor(kind: Any) -> bool:
 def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
     """Return the converter of a ``NamedTuple``, an array whose last items may be missing if they have defaults."""
     makers = {name: partial(deepcopy, default) for name, default in kind._field_defaults.items()}
-    shape = Shape(kind, name_of(kind), tuple(fields), _defaults(fields, makers))
+    keys = stored_names(kind, fields)
+    shape = Shape(kind, name_of(kind), tuple(keys.values()), _defaults(fields, keys, makers))
     items = [(f"[{index}]", one) for index, one in enumerate(fields.values())]
     count = len(items)
 
@@ -228,8 +291,10 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
 def of_typed_dict(kind: Any, fields: Mapping[str, Converter]) -> Converter:
     """Return the converter of a ``TypedDict``. Its values have no class, so they are never tagged."""
     shape, required = Shape(kind, ""), [name for name in fields if name in kind.__required_keys__]
-    read = _object_reader(shape, fields, required)
-    write = _object_reader(shape, {name: one._replace(decode=one.encode) for name, one in fields.items()}, required)
+    keys = stored_names(kind, fields)
+    read = _object_reader(shape, fields, keys, required)
+    writers = {keys[name]: one._replace(decode=one.encode) for name, one in fields.items()}
+    write = _object_reader(shape, writers, {key: name for name, key in keys.items()}, [keys[one] for one in required])
 
     def encode(value: Any) -> Any:
         if isinstance(value, dict) and not value.keys() <= fields.keys():
@@ -255,6 +320,7 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
     if issubclass(kind, betterproto2.Message):
         to_json, from_json = kind.to_dict, kind.from_dict
         names = [one.name for one in dataclasses.fields(kind) if not one.name.startswith("_")]
+        _reject_stored_names(kind)
     else:
         google = import_module("google.protobuf.json_format")
         to_json, names = google.MessageToDict, []
@@ -311,6 +377,16 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
         return made
 
     return Converter(encode, decode, shape=shape)
+
+
+def _reject_stored_names(kind: Any) -> None:
+    try:
+        hints = hints_of(kind, include_extras=True)
+    except ConfigurationError:  # generated code, which has none
+        return
+    for field, hint in hints.items():
+        if any(_former_names(hint, place := f"{kind.__name__}.{field}")):
+            raise ConfigurationError(f"{place} is a protobuf field, which stored_as cannot rename; use upgrade_state")
 
 
 def _located(convert: Callable[[Any], Any], value: Any) -> Any:

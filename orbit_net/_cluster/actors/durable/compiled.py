@@ -13,7 +13,7 @@ from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, be
 from orbit_net._cluster.actors.durable.tags import TaggedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
 _TEMPLATE = """
 def {direction}(value):
@@ -39,22 +39,23 @@ def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attr
     """Return a faster form of a dataclass's converter. The names of ``fields`` are identifiers."""
     shape, names = general.shape, list(fields)
     assert shape is not None
+    keys = shape.fields or ()
     namespace: dict[str, Any] = {"general": general, "kind": shape.kind, "visitor": visitor.get, "Mismatch": Mismatch}
     namespace |= {"below": below, "TaggedDict": TaggedDict, "tag": shape.name, "names": frozenset(names)}
     for index, one in enumerate(fields.values()):
         namespace |= {f"plain{index}": one.plain, f"encode{index}": one.encode, f"decode{index}": one.decode}
 
-    def define(direction: str, applies: str, part: str, result: str, item: str) -> Any:
+    def define(direction: str, applies: str, steps: Sequence[str], part: str, result: str) -> Any:
         source = _TEMPLATE.format(
             direction=direction,
             applies=applies,
             variables=", ".join(f"v{index}" for index in range(len(names))),
-            parts=", ".join(map(part.format, names)),
+            parts=", ".join(map(part.format, steps)),
             conversions="\n".join(
                 _CONVERSION.format(index=index, step=f".{name}", direction=direction)
-                for index, name in enumerate(names)
+                for index, name in enumerate(steps)
             ),
-            result=result.format(", ".join(item.format(name, index) for index, name in enumerate(names))),
+            result=result,
         )
         exec(compile(source, f"<converter of {shape.name}>", "exec"), namespace)
         return namespace[direction]
@@ -63,7 +64,8 @@ def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attr
     is_object = (
         f"(type(value) is dict or type(value) is TaggedDict and value.tag == tag) and len(value) == {len(names)}"
     )
-    encode = define("encode", is_instance, "value.{}", "{{{}}}", "{!r}: v{}")
+    items = ", ".join(f"{key!r}: v{index}" for index, key in enumerate(keys))
     is_positional = list(inspect.getfullargspec(shape.kind).args[1:]) == names  # which is faster
-    argument = "v{1}" if is_positional else "{}=v{}"
-    return Converter(encode, define("decode", is_object, "value[{!r}]", "kind({})", argument), shape=shape)
+    arguments = ", ".join(f"v{index}" if is_positional else f"{name}=v{index}" for index, name in enumerate(names))
+    encode = define("encode", is_instance, names, "value.{}", f"{{{items}}}")
+    return Converter(encode, define("decode", is_object, keys, "value[{!r}]", f"kind({arguments})"), shape=shape)

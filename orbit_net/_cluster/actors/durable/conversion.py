@@ -33,7 +33,8 @@ class Mismatch(ValueError):
 class Shape:
     """A dataclass, ``NamedTuple``, ``TypedDict`` or protobuf message.
 
-    ``fields`` is None if its JSON need not have every field. ``defaults`` returns the JSON of the default values.
+    ``fields`` are the stored names, or None if its JSON need not have every field. ``defaults`` returns the JSON of
+    the default values, by stored name.
     """
 
     kind: type

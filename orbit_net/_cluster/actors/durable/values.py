@@ -13,17 +13,19 @@ from decimal import Decimal
 from enum import Enum
 from functools import cache
 from types import NoneType, UnionType
-from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, is_typeddict
 
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.durable.classes import (
     has_own_constructor,
+    hints_of,
     is_message,
     of_dataclass,
     of_message,
     of_named_tuple,
     of_typed_dict,
+    stored_names,
 )
 from orbit_net._cluster.actors.durable.conversion import (
     Converter,
@@ -43,6 +45,8 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+__all__ = ["Converters", "hints_of"]
+
 _COLLECTIONS: Final[Mapping[Any, type]] = {
     list: list,
     tuple: tuple,
@@ -56,17 +60,6 @@ _COLLECTIONS: Final[Mapping[Any, type]] = {
 _MAPPINGS: Final = (dict, collections.abc.Mapping, collections.abc.MutableMapping)
 _LOSSY: Final = {deque: "list", defaultdict: "dict"}
 """Containers with settings that an annotation does not give, and their replacements."""
-
-
-def hints_of(annotated: Any) -> dict[str, Any]:
-    """Return the evaluated annotations of a class or function. Raises :class:`ConfigurationError`."""
-    try:
-        return get_type_hints(annotated)
-    except (NameError, TypeError, AttributeError) as error:
-        raise ConfigurationError(
-            f"cannot evaluate the annotations of {annotated.__qualname__}: {error}; "
-            "their names must exist at module level, outside 'if TYPE_CHECKING'"
-        ) from None
 
 
 class Converters:
@@ -138,11 +131,11 @@ class Converters:
             return of_message(kind, stored=self._stored)
         if is_typeddict(kind):
             return of_typed_dict(kind, {field: self.of(hint) for field, hint in hints_of(kind).items()})
-        shape = _outline(kind)
-        if shape is None:
+        names = _field_names(kind)
+        if names is None:
             raise _unsupported(kind)
         hints = hints_of(kind)
-        fields = {field: self.of(hints.get(field, Any)) for field in shape.fields or ()}
+        fields = {field: self.of(hints.get(field, Any)) for field in names}
         if dataclasses.is_dataclass(kind):
             for one in dataclasses.fields(kind) if self._stored else ():
                 fields[one.name] = _like_default(fields[one.name], one.default_factory)
@@ -169,11 +162,17 @@ class Converters:
         )
 
 
+def _field_names(kind: Any) -> tuple[str, ...] | None:
+    """Return the attribute names of the fields of a dataclass or ``NamedTuple``; None for any other class."""
+    if dataclasses.is_dataclass(kind):
+        return tuple(field.name for field in dataclasses.fields(kind))
+    return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None
+
+
 def _outline(kind: Any) -> Shape | None:
-    """Return the name and fields of a dataclass or ``NamedTuple``; None for any other class."""
-    if dataclasses.is_dataclass(kind) and isinstance(kind, type):
-        return Shape(kind, name_of(kind), tuple(field.name for field in dataclasses.fields(kind)))
-    return Shape(kind, name_of(kind), kind._fields) if issubclass(kind, tuple) and hasattr(kind, "_fields") else None
+    """Return the shape of a class that may contain itself, before its fields are compiled."""
+    names = None if is_message(kind) else _field_names(kind)
+    return None if names is None else Shape(kind, name_of(kind), tuple(stored_names(kind, names).values()))
 
 
 def _like_default(converter: Converter, factory: Any) -> Converter:
