@@ -72,7 +72,7 @@ class Membership:
         self.node = node
         self.incarnation: Incarnation | None = None
         self.leaving = False
-        self._announced: NodeStatus | None = None  # the last status written to etcd
+        self._announced: NodeInfo | None = None  # the last registration written to etcd
         self._old: set[int] = set()  # abandoned leases of this node that etcd may still have
         self._superseded = False
         self._trouble = ""
@@ -114,7 +114,7 @@ class Membership:
             if answer.succeeded or holder == lease:
                 self._old.discard(lease)
                 self.incarnation, self._renewed = Incarnation(lease, self._safe(asked)), day
-                self._announced = node.status
+                self._announced = node
                 self._written(Member(node, lease, revision_of(answer) if found is None else found.mod_revision))
                 await self._free(held)
                 return
@@ -254,18 +254,17 @@ class Membership:
     async def set_capabilities(self, capabilities: NodeCapabilities) -> None:
         """Write new capabilities. A failed write is retried at the next keepalive."""
         self.node = replace(self.node, capabilities=capabilities)
-        self._announced = None
         await self._write_status()
 
     async def _write_status(self) -> None:
-        """Write the status, unless etcd has it already."""
+        """Write the status and the capabilities, unless etcd has them already."""
         node, incarnation = self.node, self.incarnation
-        if incarnation is None or self._announced is node.status:
+        if incarnation is None or self._announced == node:
             return
-        lease = incarnation.lease
+        lease, self._announced = incarnation.lease, None  # a write that fails may still be applied
         answer = await self._client.transact(write_member(self._key, node, lease, held=lease))
         if answer.succeeded:
-            self._announced = node.status
+            self._announced = node
             self._written(Member(node, lease, revision_of(answer)))
 
     async def leave(self) -> None:
