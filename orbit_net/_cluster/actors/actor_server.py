@@ -259,6 +259,12 @@ class ActorServer(Openable):
         if activation is not None:
             activation.close()
 
+    def _hand_over(self, reference: AddressableReference) -> None:
+        """Deactivate an actor after its running turn. Its queued invocations are then routed again."""
+        activation = self._activations.get(reference)
+        if activation is not None:
+            activation.defer_queued()
+
     async def _sweep(self) -> None:
         """Deactivate idle actors, checking four times per idle period."""
         idle = self.settings.idle

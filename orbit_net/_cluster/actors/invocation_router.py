@@ -84,6 +84,8 @@ class InvocationRouter:
         self.status = NodeStatus.ACTIVE
         self.unresolved: dict[AddressableReference, OwnerSearch] = {}
         """The pending lookups, by actor."""
+        self.withdrawn: frozenset[str] = frozenset()
+        """The actor types that this node leaves to its peers, because it cannot use its state store."""
         self._node_id = node_id
         self._lookup = directory
         self._links = links
@@ -93,17 +95,24 @@ class InvocationRouter:
         self._timeout = timeout
         self._gate = LogRateLimiter(OUTAGE)
 
-    @property
-    def takes_actors(self) -> bool:
-        """Whether new activations are accepted: the node is active and has capacity."""
-        return self.status is NodeStatus.ACTIVE and not self._actors.full and self._lookup.has_room(len(self._actors))
+    def _accepts(self, reference: AddressableReference) -> bool:
+        """Whether a new activation is accepted: the node is active, has capacity, and has not withdrawn the type."""
+        return (
+            self.status is NodeStatus.ACTIVE
+            and not self._actors.full
+            and reference.addressable_type not in self.withdrawn
+            and self._lookup.has_room(len(self._actors))
+        )
 
     def may_activate(self, reference: AddressableReference) -> bool:
         """Whether an actor that the directory's cache gives to this node may be activated without any request."""
-        return self.takes_actors and not self._lookup.leased and self._handover.is_clear(reference)
+        return self._accepts(reference) and not self._lookup.leased and self._handover.is_clear(reference)
 
-    def _rejection_reason(self) -> str:
-        why = "is at capacity" if self.status is NodeStatus.ACTIVE else "is shutting down"
+    def _rejection_reason(self, reference: AddressableReference) -> str:
+        if self.status is not NodeStatus.ACTIVE:
+            why = "is shutting down"
+        else:
+            why = "cannot use its state store" if reference.addressable_type in self.withdrawn else "is at capacity"
         return f"the node {self._node_id} {why}, and no other node accepts the actor"
 
     def deliver(
@@ -167,7 +176,7 @@ class InvocationRouter:
         """Look up an actor's owner, then deliver all waiting invocations in order. ``first`` may be abandoned."""
         reference = first.reference
         reason, owner, claim = "", None, None
-        takes = self.takes_actors
+        takes = self._accepts(reference)
         declined = tuple(dict.fromkeys((*self.unresolved[reference].declined, self._node_id)))[:MAX_DECLINED]
         search = partial(self._find, reference) if takes else partial(self._find_elsewhere, reference, declined)
         try:
@@ -181,15 +190,15 @@ class InvocationRouter:
             if isinstance(error, LeaseExpired):
                 self._refuse(reference, error)
             elif not takes:
-                reason = f"{self._rejection_reason()}: {reason}"
+                reason = f"{self._rejection_reason(reference)}: {reason}"
         finally:
             waiting = self.unresolved.pop(reference).waiting
             if owner is None:
                 for _, reply_to, _ in waiting:
                     reply_to.answer(Failure(reason or "the node has stopped"))
         # Capacity that appeared during the lookup does not count, because no claim was acquired.
-        if owner == self._node_id and not (takes and self.takes_actors):
-            owner, reason = None, self._rejection_reason()
+        if owner == self._node_id and not (takes and self._accepts(reference)):
+            owner, reason = None, self._rejection_reason(reference)
         for invocation, reply_to, attempts in waiting:
             if owner is None:
                 reply_to.answer(Failure(reason))

@@ -73,6 +73,7 @@ class JoinedDirectory:
         self._resolver = make(address)
         self._joined = False
         self._published: tuple[str, ...] | None = None
+        self._publishing = anyio.Lock()
         self._changed = Signal()
         self._release_timeout = inf
         self._changes: dict[object, tuple[NodeChange, Callable[[], None]]] = {}
@@ -110,18 +111,21 @@ class JoinedDirectory:
     def host(self, types: Collection[str]) -> None:
         """Set this node's actor types. Lookups wait until :meth:`publish_types` has registered them."""
         self._types = tuple(types)
+        self._changed.set()
 
     async def publish_types(self) -> None:
         """Register changed actor types in the directory, if the node has joined."""
-        node, types = self._resolver.node, self._types
-        if not self._joined or node is None or types == self._published:
-            return
-        try:
-            await self._resolver.set_capabilities(_hosting(node.capabilities, types))
-        except OrbitError as error:  # the next keepalive writes them again
-            _log.warning("%s failed to register its actor types in the actor directory, retrying: %s", node.id, error)
-        self._published = types
-        self._changed.set()
+        async with self._publishing:  # the types may change back during a write
+            node, types = self._resolver.node, self._types
+            if not self._joined or node is None or types == self._published:
+                return
+            try:
+                await self._resolver.set_capabilities(_hosting(node.capabilities, types))
+            except OrbitError as error:  # the next keepalive writes them again
+                text = "%s failed to register its actor types in the actor directory, retrying: %s"
+                _log.warning(text, node.id, error)
+            self._published = types
+            self._changed.set()
 
     async def aclose(self) -> None:
         """Leave the directory."""

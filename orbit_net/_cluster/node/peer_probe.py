@@ -49,16 +49,22 @@ async def leader_members(parts: NodeParts) -> set[str] | None:
     return {member.node_id for member in max(leaders, key=lambda raft: raft.term).members} if leaders else None
 
 
-async def peer_stores(parts: NodeParts) -> dict[str, StoreClaim | None]:
-    """Return the state store of each peer that responds, by name; None if it uses none, or is of version 0.2.0."""
+async def store_reports(parts: NodeParts) -> dict[NodeId, StoreReport]:
+    """Return the state store of each peer that responds. It is empty if the peer uses none, or is of version 0.2.0."""
     reports = await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
-    claims: dict[str, StoreClaim | None] = {}
-    for node, report in reports.items():
-        if (report.node_id, report.namespace) == (node.key, node.namespace):  # its address may have been reused
-            store = report.store or StoreReport()
-            claim = StoreClaim(store.identity, store.name, store.recorded, store.serving)
-            claims[node.key] = claim if claim.id else None
-    return claims
+    return {
+        node: report.store or StoreReport()
+        for node, report in reports.items()
+        if (report.node_id, report.namespace) == (node.key, node.namespace)  # its address may have been reused
+    }
+
+
+async def peer_stores(parts: NodeParts) -> dict[str, StoreClaim | None]:
+    """Return the claim of each peer that responds, by name; None if it has no store identity."""
+    return {
+        node.key: StoreClaim(store.identity, store.name, store.recorded, store.serving) if store.identity else None
+        for node, store in (await store_reports(parts)).items()
+    }
 
 
 async def _from_peers(parts: NodeParts, call: Callable[[Channel], Awaitable[Result]]) -> dict[NodeId, Result]:

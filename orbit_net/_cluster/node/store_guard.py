@@ -72,6 +72,9 @@ class GuardHost(Protocol):
     async def checked(self, *, withdraw: bool) -> None:
         """Act on a check. ``withdraw`` is whether this node rejects its store while another node serves."""
 
+    async def watch_outages(self, guard: StoreGuard) -> None:
+        """Leave durable actors to the peers while only they can reach the store, until cancelled."""
+
 
 class StoreGuard:
     """A :class:`~orbit_net._cluster.state.store.StateStore`. It does not contact ``database`` before its first request.
@@ -229,6 +232,7 @@ class StoreGuard:
             await self._wake.wait()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._run_slow_checks, host)
+            tasks.start_soon(host.watch_outages, self)
             while True:
                 await self._check(host)
                 with anyio.move_on_after(_INTERVAL):
@@ -423,8 +427,12 @@ class StoreHealth:
         return [] if self._problem is None else [self._problem]
 
     def warnings(self) -> list[str]:
-        """Return the evidence of a recent rollback."""
-        return [] if self._rollback is None else [self._rollback]
+        """Return the evidence of a recent rollback, and the withdrawn actor types."""
+        found = [] if self._rollback is None else [self._rollback]
+        if self.withdrawn:
+            types = ", ".join(sorted(self.withdrawn))
+            found.append(f"the node leaves the actors of {types} to its peers until its state store has recovered")
+        return found
 
     def record(self, now: float, failure: StorageError | None, unwritable: str | None, lost: str | None) -> None:
         """Record a check: its error, that of the last test write, and its evidence of lost saves."""

@@ -1,24 +1,38 @@
-"""The services that a node provides to the guard of its state store."""
+"""The services that a node provides to the guard of its state store, including the withdrawal of durable actor types.
+
+A node *withdraws* a type by declining its activations as a full node does, removing it from its entry in the directory,
+and deactivating its actors. Ownership thus moves as after any deactivation, and the peers need no new protocol.
+"""
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Final
 
+import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._cluster.directory.placement import can_host
 from orbit_net._cluster.node.directories import JoinedDirectory
-from orbit_net._cluster.node.peer_probe import peer_stores
+from orbit_net._cluster.node.peer_probe import peer_stores, store_reports
+from orbit_net._cluster.node.store_rules import Outage, next_outage, outage_grace
+from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
 
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.node.readiness import Readiness
+    from orbit_net._cluster.node.store_guard import StoreGuard
     from orbit_net._cluster.node.store_rules import StoreClaim
+
+_log: Final = logging.getLogger("orbit_net.node")
 
 _BATCH: Final = 16
 """Deactivations per iteration of the event loop."""
+_INTERVAL: Final = 1.0
+"""Seconds between two observations of an outage. Each queries all peers."""
 
 
 class StoreHost:
@@ -27,7 +41,9 @@ class StoreHost:
     def __init__(self, parts: NodeParts, readiness: Readiness) -> None:
         self._parts = parts
         self._readiness = readiness
-        self._has_joined = self._is_withdrawn = False
+        self._router = parts.actors._router  # noqa: SLF001 - not public
+        self._has_joined = self._rejects_store = False
+        self._outage = Outage()
         self._joined = Signal()
 
     def _durable_types(self) -> Collection[str]:
@@ -41,9 +57,10 @@ class StoreHost:
 
     def offer_types(self) -> None:
         """Give the directory the actor types that may be placed on this node."""
-        withdrawn = self._durable_types() if self._is_withdrawn else ()
-        types = self._parts.actors.actors.addressable_types
-        self._parts.directory.host([name for name in types if name not in withdrawn])
+        directory = self._parts.directory
+        # A static directory has one list for all nodes.
+        withdrawn = self._withdrawn() if isinstance(directory, JoinedDirectory) else ()
+        directory.host([name for name in self._parts.actors.actors.addressable_types if name not in withdrawn])
 
     async def peer_stores(self) -> dict[str, StoreClaim | None]:
         """Return the stores of the peers that respond."""
@@ -53,16 +70,70 @@ class StoreHost:
 
     async def reload_actors(self) -> None:
         """Deactivate the durable actors, so that their next calls load their records."""
-        server, types = self._parts.actors.actors, self._durable_types()
-        for index, reference in enumerate((one for one in server.active if one.addressable_type in types), 1):
-            server.deactivate(reference)
+        await self._for_actors(self._durable_types(), self._parts.actors.actors.deactivate)
+
+    async def _for_actors(self, types: Collection[str], action: Callable[[AddressableReference], None]) -> None:
+        active = self._parts.actors.actors.active
+        for index, reference in enumerate((one for one in active if one.addressable_type in types), 1):
+            action(reference)
             if not index % _BATCH:
                 await anyio.lowlevel.checkpoint()
 
     async def checked(self, *, withdraw: bool) -> None:
-        """Update readiness. ``withdraw`` leaves durable actors to the other nodes, unless placement is static."""
+        """Update readiness. ``withdraw`` leaves all durable actors to the other nodes."""
         self._readiness.update()
-        if withdraw != self._is_withdrawn and isinstance(self._parts.directory, JoinedDirectory):
-            self._is_withdrawn = withdraw
+        self._rejects_store = withdraw
+        await self._update_withdrawn()
+
+    # --- withdrawal ------------------------------------------------------------------------------
+
+    async def watch_outages(self, guard: StoreGuard) -> None:
+        """Leave durable actors to the peers while only they can reach the store, until cancelled."""
+        grace = outage_grace(self._parts.config.state.timeout)
+        while True:
+            await anyio.sleep(_INTERVAL)
+            if self._has_joined and (_is_failing(guard) or self._outage != Outage()):
+                served, hosted = await self._peer_types(guard.claim.id)
+                now, is_failing = anyio.current_time(), _is_failing(guard)
+                self._outage = next_outage(
+                    self._outage, now, is_failing=is_failing, served=served, hosted=hosted, grace=grace
+                )
+                await self._update_withdrawn()
+
+    async def _peer_types(self, identity: str) -> tuple[frozenset[str], frozenset[str]]:
+        """Return the durable types that are hosted by a peer on which the store works, and those hosted by any peer."""
+        stores, served, hosted = await store_reports(self._parts), set[str](), set[str]()
+        for info in self._parts.directory.nodes:
+            if info.id == self._parts.node_id:
+                continue
+            types = {name for name in self._durable_types() if can_host(info, AddressableReference(name, NoKey()))}
+            if (store := stores.get(info.id)) is not None:
+                types.difference_update(store.withdrawn_types)
+                if store.health == "ok" and identity in ("", store.identity):
+                    served |= types
+            hosted |= types
+        return frozenset(served), frozenset(hosted)
+
+    def _withdrawn(self) -> frozenset[str]:
+        return frozenset(self._durable_types()) if self._rejects_store else self._outage.withdrawn
+
+    async def _update_withdrawn(self) -> None:
+        parts, before, types = self._parts, self._router.withdrawn, self._withdrawn()
+        if types == before:
+            return
+        assert parts.store.guard is not None
+        self._router.withdrawn = parts.store.guard.health.withdrawn = types
+        if added := types - before:
+            text = "%s cannot use its state store, and leaves the actors of %s to the peers that can"
+            _log.warning(text, parts.node_id, ", ".join(sorted(added)))
+        if removed := before - types:
+            _log.info("%s accepts actors of %s again", parts.node_id, ", ".join(sorted(removed)))
+        if isinstance(parts.directory, JoinedDirectory):
             self.offer_types()
-            await self._parts.directory.publish_types()
+            await parts.directory.publish_types()
+        await self._for_actors(added, parts.actors.actors._hand_over)  # noqa: SLF001 - not public
+
+
+def _is_failing(guard: StoreGuard) -> bool:
+    # Not ``unwritable``: an idle peer tests no writes, so its ``ok`` does not show that it could save.
+    return guard.health.condition == "unavailable"

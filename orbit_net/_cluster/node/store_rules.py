@@ -1,8 +1,9 @@
-"""Decides whether a node may use the state store that it has found, by its own record and by its peers'. No I/O."""
+"""Decides whether a node may use the state store that it has found, and when it leaves its actors to peers. No I/O."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._cluster.state.backend import Unusable
 
@@ -10,6 +11,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from orbit_net._cluster.state.identity import Identity
+
+RECOVERY: Final = 30.0
+"""Seconds for which the store must work without a failure to end an outage."""
+_MAX_STEP: Final = 3.0
+"""Seconds that one observation counts at most, since the process may have been paused before it."""
 
 
 class WrongStore(Unusable):
@@ -88,3 +94,48 @@ def check_peers(own: StoreClaim, found: Identity | None, peers: Mapping[str, Sto
             f"the state store of {', '.join(rival)} is {theirs.id} ({theirs.store}), but on this node "
             f"{_describe(own.store, found)}. All nodes must use one store. {advice}"
         )
+
+
+class Outage(NamedTuple):
+    """An outage of one node's store. Times are seconds on one monotonic clock. The default is no outage."""
+
+    observed_at: float = inf
+    failed_at: float = -inf
+    alone: float = 0.0
+    """For how long in total the store has failed on this node while it worked on a peer."""
+    withdrawn: frozenset[str] = frozenset()
+    """The actor types that the node leaves to its peers."""
+
+
+def outage_grace(timeout: float) -> float:
+    """Return for how long a store with this request timeout must fail on one node alone before its actors move.
+
+    Nodes notice the start and the end of a common outage at different times: a check starts every second, may be queued
+    for one timeout, and may then take another.
+    """
+    return 2 * timeout + 2
+
+
+def next_outage(
+    before: Outage, now: float, *, is_failing: bool, served: frozenset[str], hosted: frozenset[str], grace: float
+) -> Outage:
+    """Return a node's outage after one more observation.
+
+    Failures add up until the store has worked for :data:`RECOVERY`, so a flapping link moves the actors once.
+
+    Args:
+        before: The result of the previous observation.
+        now: The time of this one.
+        is_failing: Whether the node's last check failed to reach the store.
+        served: The node's durable types that are hosted by a peer whose store works.
+        hosted: The node's durable types that are hosted by any peer.
+        grace: The result of :func:`outage_grace`.
+    """
+    if not is_failing:
+        if not served or now - before.failed_at >= RECOVERY:
+            return Outage()
+        return before._replace(observed_at=now, withdrawn=before.withdrawn & served)
+    # If the store fails for all, nothing moves in either direction.
+    alone = before.alone + min(max(now - before.observed_at, 0.0), _MAX_STEP) if served else 0.0
+    withdrawn = before.withdrawn & hosted
+    return Outage(now, now, alone, withdrawn | served if alone >= grace else withdrawn)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from orbit_net._cluster.node.store_guard import StoreHealth
-from orbit_net._cluster.node.store_rules import StoreClaim, WrongStore, check_peers, check_record
+from orbit_net._cluster.node.store_rules import Outage, StoreClaim, WrongStore, check_peers, check_record, next_outage
 from orbit_net._cluster.state.identity import Identity, decode_identity
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
@@ -107,3 +107,41 @@ def test_state_store_rollback_is_logged_once_and_shown_for_an_hour(caplog):
         health.record(now, None, None, lost)
         assert len(health.warnings()) == shown
     assert [record.args[1] for record in caplog.records] == ["first"]
+
+
+def withdrawals(observations):
+    """Return "W" for each second in which the type is withdrawn, with a grace of 4 s.
+
+    In each second the store works for all ("."), fails on this node ("x"), on all ("X") or on the peers ("p"), or it
+    fails on this node while no peer hosts the type ("!").
+    """
+    outage, types, found = Outage(), frozenset({"Wallet"}), ""
+    for now, seen in enumerate(observations):
+        served, hosted = types if seen in ".x" else frozenset(), frozenset() if seen == "!" else types
+        outage = next_outage(outage, now, is_failing=seen in "xX!", served=served, hosted=hosted, grace=4)
+        found += "W" if outage.withdrawn else "-"
+    return found
+
+
+@pytest.mark.parametrize(
+    ("observations", "expected"),
+    [
+        pytest.param("xxxxxx" + "." * 31, "----WW" + "W" * 29 + "--", id="alone, then recovered"),
+        pytest.param("xxx" + "X" * 60 + "xxx..", "-" * 68, id="common outage, noticed first and left last"),
+        pytest.param("xxXX.." * 9, "-" * 54, id="repeated common outages"),
+        pytest.param("xx.." * 30, "-" * 8 + "W" * 112, id="flapping"),
+        pytest.param(("xxx" + "." * 30) * 3, "-" * 99, id="rare failures"),
+        pytest.param("xxxxxXXXXxx", "----WWWWWWW", id="peers fail too"),
+        pytest.param("xxxxx..pxx", "----WWW---", id="only this node works"),
+        pytest.param("xxxxx!!!!!!", "----W------", id="peers are gone"),
+    ],
+)
+def test_actor_type_is_withdrawn_only_while_peers_can_serve_it_better(observations, expected):
+    assert withdrawals(observations) == expected
+
+
+def test_pause_of_the_process_does_not_use_up_the_grace_of_a_store_outage():
+    outage, types = Outage(), frozenset({"Wallet"})
+    for now in (0, 100):
+        outage = next_outage(outage, now, is_failing=True, served=types, hosted=types, grace=4)
+    assert not outage.withdrawn
