@@ -11,7 +11,7 @@ from pathlib import Path
 import anyio
 from clusters.etcd import find_etcd
 
-from chaos import actors, network, raft, transactions, wallets
+from chaos import actors, network, raft, transactions, wallet_outages, wallets
 from chaos.scenario import Outcome, Trial
 from support.postgres_server import missing_postgres
 
@@ -47,6 +47,8 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "wallets-etcd": (wallets.on_etcd, (no_etcd,)),
     "wallets-postgres": (wallets.on_postgres, (missing_postgres,)),
     "wallets-failover": (wallets.on_postgres_failover, (missing_postgres,)),
+    "wallets-outages": (wallet_outages.overlapping, (missing_postgres,)),
+    "wallets-outages-short": (wallet_outages.each_once, (missing_postgres,)),
 }
 
 

@@ -28,11 +28,11 @@ WALLETS: Final = 1_000
 _HOT: Final = 8
 """A third of the operations use only this many wallets, so that transactions conflict and form cycles."""
 _CALLERS: Final = 48
-_LEASE: Final = 3
-_STORE_TIMEOUT: Final = 1.5
-_OUTAGE: Final = 3.5
+LEASE: Final = 3
+STORE_TIMEOUT: Final = 1.5
+OUTAGE: Final = 3.5
 """Seconds of a pause or an outage: more than the lease and the store's timeout."""
-_CALL_TIMEOUT: Final = 3.0
+CALL_TIMEOUT: Final = 3.0
 _MAX_DELAY: Final = 6.0
 """Seconds until a reminder is due, so that many become due while nothing runs."""
 _PROGRESS: Final = 150
@@ -73,7 +73,7 @@ class Callers:
 
     async def _call(self, operation: Operation) -> int:
         number, to, amount = operation.number, operation.to, operation.amount
-        wallet = self._client.actor(Wallet, operation.wallet, timeout=_CALL_TIMEOUT, idempotency_key=str(number))
+        wallet = self._client.actor(Wallet, operation.wallet, timeout=CALL_TIMEOUT, idempotency_key=str(number))
         if operation.method == "deposit":
             return await wallet.deposit(number, amount)
         if operation.method == "pay":
@@ -114,7 +114,7 @@ class Callers:
         purses = {}
 
         async def read_one(wallet: int) -> None:
-            purses[wallet] = await self._retried(self._client.actor(Wallet, wallet, timeout=_CALL_TIMEOUT).read)
+            purses[wallet] = await self._retried(self._client.actor(Wallet, wallet, timeout=CALL_TIMEOUT).read)
 
         await _for_each(read_one, wallets)
         return purses
@@ -145,13 +145,17 @@ class Deployment(Cluster):
     """Nodes on one event loop, and the ``server`` of their store if it is a process of its own."""
 
     def __init__(self, trial: Trial, names: str, directory: str, server: Any = None, settings: str = "[state]") -> None:
-        super().__init__(trial.directory, directory, application="wallet_app:Wallet", lease=_LEASE)
+        super().__init__(trial.directory, directory, application="wallet_app:Wallet", lease=LEASE)
         self.names = names
         self._loop = trial.backend
         self._random = trial.random
         self._server = server
         shutil.copy(wallet_app.__file__, self.folder)
-        self.configure(names, names, extra=f"{settings}\ntimeout = {_STORE_TIMEOUT}\n")
+        self.configure_store(names, settings)
+
+    def configure_store(self, names: str, settings: str) -> None:
+        """Write the configuration of some nodes. ``settings`` ends in the section ``[state]``."""
+        self.configure(names, self.names, extra=f"{settings}\ntimeout = {STORE_TIMEOUT}\n")
 
     async def launch(self, names: Iterable[str]) -> None:
         """Start nodes, and wait until all are ready."""
@@ -171,24 +175,24 @@ class Deployment(Cluster):
     async def pause_node(self) -> None:
         """Suspend a node for longer than its lease."""
         with self.paused(await self._victim()):
-            await anyio.sleep(_OUTAGE + 1)  # etcd checks for expired leases twice a second
+            await anyio.sleep(OUTAGE + 1)  # etcd checks for expired leases twice a second
 
     async def store_outage(self) -> None:
         """Crash the store's server, take the key space's majority away, or lock the SQLite file."""
         if self._server is not None:
             await anyio.to_thread.run_sync(self._server.kill)
-            await anyio.sleep(_OUTAGE)
+            await anyio.sleep(OUTAGE)
             await anyio.to_thread.run_sync(self._server.start)
         elif self.directory == "raft":
             self.kill(majority := self._random.sample(self.names, 2))
-            await anyio.sleep(_STORE_TIMEOUT)
+            await anyio.sleep(STORE_TIMEOUT)
             await self.launch(majority)
         else:
             with closing(sqlite3.connect(self.folder / "a" / "state.db", isolation_level=None)) as database:
                 # Polling for the lock with SQLite's backoff would rarely find it free.
                 database.execute("PRAGMA busy_timeout = 0")
                 await until(lambda: _lock(database), "state.db is locked")
-                await anyio.sleep(_OUTAGE)
+                await anyio.sleep(OUTAGE)
 
     async def restart_everything(self) -> None:
         """Kill all nodes and the store, and start them again concurrently."""
@@ -209,14 +213,21 @@ async def _lock(database: sqlite3.Connection) -> bool:
     return True
 
 
-async def _run(
-    trial: Trial, nodes: Deployment, only: Sequence[Callable[[], Awaitable[None]]] = (), wallets: int = WALLETS
+async def run_load(
+    trial: Trial,
+    nodes: Deployment,
+    only: Sequence[Callable[[], Awaitable[None]]] = (),
+    wallets: int = WALLETS,
+    probe: Callable[[ClusterClient], Awaitable[None]] | None = None,
 ) -> Outcome:
-    """Run the load under the usual faults, or ``only`` these, and compare the wallets with the ledger."""
+    """Run the load under the usual faults, or ``only`` these in order, and compare the wallets with the ledger.
+
+    ``probe`` runs during the faults, and is then cancelled.
+    """
     logging.getLogger("orbit_net").setLevel(logging.ERROR)  # the client warns of each lost node
     draw = trial.random
-    faults = list(only or [nodes.kill_node, nodes.pause_node, nodes.store_outage])
-    draw.shuffle(faults)
+    usual = [nodes.kill_node, nodes.pause_node, nodes.store_outage]
+    draw.shuffle(usual)
     with nodes:
         await nodes.launch(nodes.names)
         async with connect([nodes.address(name) for name in nodes.names]) as client:
@@ -225,10 +236,14 @@ async def _run(
             async with anyio.create_task_group() as tasks:
                 for _ in range(_CALLERS):
                     tasks.start_soon(callers.run)
-                for fault in faults:
+                async with anyio.create_task_group() as probing:
+                    if probe is not None:
+                        probing.start_soon(probe, client)
+                    for fault in only or usual:
+                        await callers.progress()
+                        await fault()
                     await callers.progress()
-                    await fault()
-                await callers.progress()
+                    probing.cancel_scope.cancel()
                 # No operation starts after this, so what is read below comes from the store, and the reminders that
                 # are pending have to activate their wallets.
                 callers.stopping = True
@@ -256,18 +271,18 @@ async def _read_at_rest(callers: Callers) -> dict[int, Purse]:
 
 async def on_sqlite(trial: Trial) -> Outcome:
     """One node with the default store."""
-    return await _run(trial, Deployment(trial, "a", "static"))
+    return await run_load(trial, Deployment(trial, "a", "static"))
 
 
 async def on_keyspace(trial: Trial) -> Outcome:
     """Three nodes that keep directory and state in their Raft log."""
-    return await _run(trial, Deployment(trial, "abc", "raft"))
+    return await run_load(trial, Deployment(trial, "abc", "raft"))
 
 
 async def on_etcd(trial: Trial) -> Outcome:
     """Three nodes that keep directory and state in an etcd."""
     async with etcd() as [server]:
-        return await _run(
+        return await run_load(
             trial, Deployment(trial, "abc", "etcd", server, f'endpoints = ["{server.endpoint}"]\n[state]')
         )
 
@@ -276,7 +291,7 @@ async def on_postgres(trial: Trial) -> Outcome:
     """Three nodes with the Raft directory, and state in PostgreSQL."""
     with postgres() as server:
         settings = f'[state]\npostgres = "{server.url("postgres")}"'
-        return await _run(trial, Deployment(trial, "abc", "raft", server, settings))
+        return await run_load(trial, Deployment(trial, "abc", "raft", server, settings))
 
 
 async def on_postgres_failover(trial: Trial) -> Outcome:
@@ -288,6 +303,6 @@ async def on_postgres_failover(trial: Trial) -> Outcome:
             await anyio.to_thread.run_sync(standby.promote)
 
         url = standby.url("postgres", host=f"127.0.0.1:{primary.port},127.0.0.1")
-        return await _run(
+        return await run_load(
             trial, Deployment(trial, "abc", "raft", standby, f'[state]\npostgres = "{url}"'), [fail_over], wallets=100
         )
