@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
@@ -10,6 +10,7 @@ import anyio
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.settings import secured
 from orbit_net._cluster.node.store_rules import StoreClaim
+from orbit_net._cluster.raft.grpc_transport import CallChannels
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter
@@ -49,9 +50,13 @@ async def leader_members(parts: NodeParts) -> set[str] | None:
     return {member.node_id for member in max(leaders, key=lambda raft: raft.term).members} if leaders else None
 
 
-async def store_reports(parts: NodeParts) -> dict[NodeId, StoreReport]:
-    """Return the state store of each peer that responds. It is empty if the peer uses none, or is of version 0.2.0."""
-    reports = await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
+async def store_reports(parts: NodeParts, kept: CallChannels | None = None) -> dict[NodeId, StoreReport]:
+    """Return the state store of each peer that responds. It is empty if the peer uses none, or is of version 0.2.0.
+
+    ``kept`` is from :func:`peer_channels`. Without it, each request has a connection of its own.
+    """
+    request = GetReportRequest()
+    reports = await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(request), kept)
     return {
         node: report.store or StoreReport()
         for node, report in reports.items()
@@ -67,10 +72,20 @@ async def peer_stores(parts: NodeParts) -> dict[str, StoreClaim | None]:
     }
 
 
-async def _from_peers(parts: NodeParts, call: Callable[[Channel], Awaitable[Result]]) -> dict[NodeId, Result]:
-    config = parts.config
-    settings, tls = secured(parts.actors.settings, None, config.security, parts.node_id)
-    channels = ChannelFactory(tls=tls, settings=settings.channel_settings())
+def peer_channels(parts: NodeParts) -> CallChannels:
+    """Return channels that stay connected between queries, to be used with ``async with``."""
+    return CallChannels(_factory(parts))
+
+
+def _factory(parts: NodeParts) -> ChannelFactory:
+    settings, tls = secured(parts.actors.settings, None, parts.config.security, parts.node_id)
+    return ChannelFactory(tls=tls, settings=settings.channel_settings())
+
+
+async def _from_peers(
+    parts: NodeParts, call: Callable[[Channel], Awaitable[Result]], kept: CallChannels | None = None
+) -> dict[NodeId, Result]:
+    config, factory = parts.config, _factory(parts)
     targets = {info.id: info.target for info in parts.directory.nodes}
     targets |= {NodeId(name, config.node.namespace): address for name, address in config.peers.items()}
     targets.pop(parts.node_id, None)
@@ -78,8 +93,10 @@ async def _from_peers(parts: NodeParts, call: Callable[[Channel], Awaitable[Resu
 
     async def request(peer: NodeId, target: str) -> None:
         with anyio.move_on_after(_TIMEOUT), suppress(OrbitError):
-            async with channels.make(target) as channel:
+            async with factory.make(target) if kept is None else nullcontext(kept.get(target)) as channel:
                 results[peer] = await call(channel)
+        if kept is not None and peer not in results:
+            kept.drop(target)  # the next attempt connects without a backoff
 
     if targets:
         await gather(request, list(targets.items()))

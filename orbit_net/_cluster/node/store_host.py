@@ -15,7 +15,7 @@ import anyio.lowlevel
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.directory.placement import can_host
 from orbit_net._cluster.node.directories import JoinedDirectory
-from orbit_net._cluster.node.peer_probe import peer_stores, store_reports
+from orbit_net._cluster.node.peer_probe import peer_channels, peer_stores, store_reports
 from orbit_net._cluster.node.store_rules import Outage, next_outage, outage_grace
 from orbit_net.model import AddressableReference, NoKey
 
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.readiness import Readiness
     from orbit_net._cluster.node.store_guard import StoreGuard
     from orbit_net._cluster.node.store_rules import StoreClaim
+    from orbit_net._cluster.raft.grpc_transport import CallChannels
 
 _log: Final = logging.getLogger("orbit_net.node")
 
@@ -89,20 +90,28 @@ class StoreHost:
 
     async def watch_outages(self, guard: StoreGuard) -> None:
         """Leave durable actors to the peers while only they can reach the store, until cancelled."""
-        grace = outage_grace(self._parts.config.state.timeout)
         while True:
             await anyio.sleep(_INTERVAL)
-            if self._has_joined and (_is_failing(guard) or self._outage != Outage()):
-                served, hosted = await self._peer_types(guard.claim.id)
-                now, is_failing = anyio.current_time(), _is_failing(guard)
-                self._outage = next_outage(
-                    self._outage, now, is_failing=is_failing, served=served, hosted=hosted, grace=grace
-                )
-                await self._update_withdrawn()
+            if self._has_joined and _is_failing(guard):
+                async with peer_channels(self._parts) as channels:
+                    await self._follow_outage(guard, channels)
 
-    async def _peer_types(self, identity: str) -> tuple[frozenset[str], frozenset[str]]:
+    async def _follow_outage(self, guard: StoreGuard, channels: CallChannels) -> None:
+        grace = outage_grace(self._parts.config.state.timeout)
+        while True:
+            served, hosted = await self._peer_types(guard.claim.id, channels)
+            now, is_failing = anyio.current_time(), _is_failing(guard)
+            self._outage = next_outage(
+                self._outage, now, is_failing=is_failing, served=served, hosted=hosted, grace=grace
+            )
+            await self._update_withdrawn()
+            if self._outage == Outage():
+                return
+            await anyio.sleep(_INTERVAL)
+
+    async def _peer_types(self, identity: str, channels: CallChannels) -> tuple[frozenset[str], frozenset[str]]:
         """Return the durable types that are hosted by a peer on which the store works, and those hosted by any peer."""
-        stores, served, hosted = await store_reports(self._parts), set[str](), set[str]()
+        stores, served, hosted = await store_reports(self._parts, channels), set[str](), set[str]()
         for info in self._parts.directory.nodes:
             if info.id == self._parts.node_id:
                 continue
