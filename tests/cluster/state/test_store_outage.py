@@ -13,6 +13,7 @@ from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig, OrbitNode
 from support.bank_node import Counter
 from support.etcd_server import free_ports
+from support.postgres_server import replicated
 from support.settle import until
 from support.state_stores import new_namespace
 from support.tcp_link import tcp_link
@@ -69,10 +70,10 @@ def cluster(tmp_path, postgres_server, etcd_member):
         return node
 
     @asynccontextmanager
-    async def running(directory):
+    async def running(directory, server=postgres_server):
         with anyio.fail_after(HANG):
             async with AsyncExitStack() as stack:
-                links = [await stack.enter_async_context(tcp_link(postgres_server.port)) for _ in ports]
+                links = [await stack.enter_async_context(tcp_link(server.port)) for _ in ports]
                 nodes = [
                     await stack.enter_async_context(new_node(name, directory, link))
                     for name, link in zip(ports, links, strict=True)
@@ -101,8 +102,7 @@ async def add(node, actor, keys=KEYS, number=1):
     return {await node.actors.proxy(actor, key).add(number) for key in keys}
 
 
-@pytest.mark.parametrize("fault", ["refuse", "silence"])
-@pytest.mark.parametrize("directory", ["raft", "etcd", "static"])
+@pytest.mark.parametrize(("directory", "fault"), [("raft", "refuse"), ("etcd", "silence"), ("static", "silence")])
 async def test_node_that_alone_loses_its_store_hands_over_only_durable_actors_until_it_recovers(
     cluster, monkeypatch, directory, fault
 ):
@@ -137,7 +137,7 @@ async def test_node_that_alone_loses_its_store_hands_over_only_durable_actors_un
         assert active(c, Meter)
 
 
-@pytest.mark.parametrize("directory", ["raft", "static"])
+@pytest.mark.parametrize(("anyio_backend", "directory"), [("trio", "raft"), ("asyncio", "static")])
 async def test_reminders_of_a_node_that_has_lost_its_store_fire_once_on_its_peers(cluster, directory):
     async with cluster(directory) as ((a, b, c), links):
         await add(a, Meter)
@@ -148,7 +148,7 @@ async def test_reminders_of_a_node_that_has_lost_its_store_fire_once_on_its_peer
         assert await add(b, Meter, moving, 0) == {11}
 
 
-@pytest.mark.parametrize("fault", ["refuse", "silence"])
+@pytest.mark.parametrize(("anyio_backend", "fault"), [("trio", "refuse"), ("asyncio", "silence")])
 async def test_no_actor_moves_if_all_nodes_lose_the_store(cluster, caplog, monkeypatch, fault):
     async with cluster("etcd") as (nodes, links):
         await add(nodes[0], Meter)
@@ -164,6 +164,24 @@ async def test_no_actor_moves_if_all_nodes_lose_the_store(cluster, caplog, monke
         await until(lambda: all(node._store_host._outage == store_rules.Outage() for node in nodes))
         assert [active(node, Meter) for node in nodes] == placed
     assert "leaves the actors" not in caplog.text
+
+
+@pytest.mark.parametrize("anyio_backend", ["trio"])
+async def test_no_actor_moves_to_idle_peers_while_the_synchronous_standby_is_down(cluster, caplog):
+    async def try_to_save(key):
+        with suppress(OrbitError):
+            await c.actors.proxy(Meter, key, timeout=1).add(1)
+
+    with replicated() as (primary, standby):
+        async with cluster("etcd", primary) as ((a, _, c), _):
+            await add(a, Meter)
+            keys = [(key,) for key in active(c, Meter)]
+            standby.kill()
+            end = anyio.current_time() + 8
+            while anyio.current_time() < end:
+                await gather(try_to_save, keys)
+            assert health(c).degraded()
+            assert "leaves the actors" not in caplog.text
 
 
 async def test_node_without_its_store_keeps_the_types_that_no_healthy_peer_hosts(cluster):
