@@ -30,8 +30,8 @@ from orbit_net._cluster.actors.durable.conversion import (
     visitor,
     within,
 )
-from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, tag_of
-from orbit_net._cluster.actors.durable.unknown_fields import MessageRest, without_dropped_names
+from orbit_net._cluster.actors.durable.message_fields import Parsed, without_dropped_names
+from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, member_of, tag_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ def _former_names(hint: Any, place: str, *, is_item: bool = False) -> Iterator[s
 
 
 def _check_tag(shape: Shape, value: Any) -> None:
-    if (tag := tag_of(value)) not in (None, shape.name) and not is_reshaped(value):
+    if (tag := tag_of(value)) not in (None, shape.name) and not is_reshaped(value) and not member_of(value):
         raise renamed(str(tag), shape.name)
 
 
@@ -345,6 +345,8 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
             if names and type(value) is kind:
                 _located(write_fields, {name: getattr(value, name) for name in names})
             raise
+        if isinstance(written, dict) and INLINE in written and stored:
+            raise Mismatch(f"the key {INLINE!r} of the {kind.__name__} would be read as the name of its class")
         if stored:
             _located(read, written)  # assignments to a message are not checked
             for name in getattr(value, "__dict__", ()) if names else ():
@@ -370,7 +372,7 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
             made = _located(read_known, value)
             if active is not IGNORE_UNKNOWN:
                 known = write(made)
-                unknown = MessageRest(value, known)
+                unknown = Parsed(value, known)
                 _located(read_known, without_dropped_names(value, known))
         if active is not None:
             active.decoded(shape, made, unknown)

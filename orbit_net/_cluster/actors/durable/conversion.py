@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, is_dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from uuid import UUID
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from decimal import Decimal
 
 Result = TypeVar("Result")
+
+_SCALARS: Final = frozenset({str, int, float, bool, type(None), bytes, Decimal, UUID, date, datetime, time, timedelta})
 
 
 class Mismatch(ValueError):
@@ -107,6 +112,29 @@ def below(step: str, error: Mismatch | RecursionError) -> Mismatch:
 def unexpected(expected: str, value: Any) -> Mismatch:
     """Return the error for a value of the wrong type."""
     return Mismatch(f"expected {expected}, got {'None' if value is None else type(value).__name__}")
+
+
+def is_same(one: Any, other: Any) -> bool:
+    """Return whether two values are equal and have the same types at every depth, unlike ``[1]`` and ``[1.0]``."""
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind in _SCALARS or isinstance(one, Enum):
+        return bool(one == other)
+    if isinstance(one, (list, tuple)):
+        kinds = [*map(type, one)]
+        if kinds != [*map(type, other)]:
+            return False
+        return bool(one == other) if _SCALARS.issuperset(kinds) else all(map(is_same, one, other))
+    if isinstance(one, dict):
+        return is_same([*one, *one.values()], [*other, *other.values()])
+    if isinstance(one, (set, frozenset)):
+        items = {item: item for item in other}
+        return one == other and all(is_same(item, items[item]) for item in one)
+    if is_dataclass(kind):
+        return all(is_same(getattr(one, part.name), getattr(other, part.name)) for part in fields(kind))
+    # Equality of Google's messages includes their unknown fields, which are not read in a comparison.
+    return hasattr(kind, "DiscardUnknownFields") or bool(one == other)
 
 
 def checked(

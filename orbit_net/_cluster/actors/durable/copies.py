@@ -1,22 +1,29 @@
 """Notices copies of dataclasses and named tuples, so that unknown fields pass to a copy and to nothing else. No I/O.
 
 No comparison of values distinguishes ``replace(old, id=2)`` from ``Invoice(2, old.customer)``. So a class that is read
-with unknown fields gets wrappers around the methods that copying calls. Other classes are left as they are.
+with unknown fields gets wrappers around the methods that copying calls. Other classes are left as they are, and only
+:mod:`unknown_fields` uses this module. A copy that is made in any other way is reported when the state is saved.
 """
 
 from __future__ import annotations
 
 import copy
+import copyreg
 import dataclasses
-import sys
+import inspect
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
+
+import betterproto2
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     Report = Callable[[Any, Any], None]
+
+_MAX_FRAMES: Final = 8
+"""The frames of a metaclass's ``__call__``, with its bases and decorators, that may separate it from ``replace``."""
 
 _tracked: Final = WeakSet[type]()
 
@@ -26,11 +33,11 @@ def track_copies(kind: Any, report: Report) -> None:
     if kind in _tracked or not (issubclass(kind, tuple) or dataclasses.is_dataclass(kind)):
         return
     _tracked.add(kind)
-    wrappers = {"__reduce_ex__": _reducer, "__copy__": _copier, "__deepcopy__": _copier}
+    wrappers = {"__copy__": _copier, "__deepcopy__": _copier}
     wrappers |= {"_replace": _copier, "__replace__": _copier} if issubclass(kind, tuple) else {"__init__": _constructor}
     for name, wrap in wrappers.items():
-        if (method := getattr(kind, name, None)) is not None:
-            setattr(kind, name, wraps(method)(wrap(method, report)))
+        if (method := getattr(kind, name, _DEFAULTS.get(name))) is not None:
+            type.__setattr__(kind, name, wraps(method)(wrap(method, report)))
 
 
 def _copier(method: Any, report: Report) -> Any:
@@ -44,26 +51,64 @@ def _copier(method: Any, report: Report) -> Any:
 
 def _constructor(method: Any, report: Report) -> Any:
     def initialize(self: Any, /, *positional: Any, **named: Any) -> None:
+        original = _replaced(type(self))
+        if isinstance(original, betterproto2.Message):
+            named |= dict.fromkeys(_former_members(original, named))
         method(self, *positional, **named)
-        caller = sys._getframe().f_back  # noqa: SLF001 - replace() calls nothing on the original, its first argument
-        if caller and caller.f_globals is vars(dataclasses) and caller.f_code.co_name in ("replace", "_replace"):
-            report(caller.f_locals[caller.f_code.co_varnames[0]], self)
+        if original is not None:
+            report(original, self)
 
     return initialize
 
 
-def _reducer(method: Any, report: Report) -> Any:
-    def reduce(self: Any, protocol: int) -> Any:
-        recipe = method(self, protocol)
-        caller = sys._getframe().f_back  # noqa: SLF001 - pickle calls this too, and must get the plain recipe
-        if caller is None or caller.f_globals is not vars(copy) or isinstance(recipe, str):
-            return recipe
+def _replaced(kind: type) -> Any:
+    """Return the object whose ``dataclasses.replace`` has called the running constructor, or None.
+
+    That function calls nothing on the original, its first argument, so only its frame has it.
+    """
+    frame = inspect.currentframe()
+    frame = frame and frame.f_back
+    for _ in range(1 if type(kind).__call__ is type.__call__ else _MAX_FRAMES):
+        frame = frame and frame.f_back
+        if frame is None or frame.f_globals is globals():  # the constructor of another object
+            break
+        if frame.f_globals is vars(dataclasses) and frame.f_code.co_name in ("replace", "_replace"):
+            return frame.f_locals[frame.f_code.co_varnames[0]]
+    return None
+
+
+def _former_members(message: Any, arguments: dict[str, Any]) -> list[str]:
+    """Return the set members of a message's oneofs that ``replace`` passes beside another member, which must win."""
+    groups = {
+        one.name: group
+        for one in dataclasses.fields(message)
+        if (group := getattr(one.metadata.get("betterproto"), "group", None)) and arguments.get(one.name) is not None
+    }
+    changed = {group for name, group in groups.items() if getattr(message, name) is None}
+    return [name for name, group in groups.items() if group in changed and getattr(message, name) is not None]
+
+
+class _Recipe:
+    """Lets the module ``copy`` treat an object as if its class had neither ``__copy__`` nor ``__deepcopy__``."""
+
+    def __init__(self, original: Any, memo: dict[int, Any]) -> None:
+        self._original = original
+        self._memo = memo
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        original, reduce = self._original, copyreg.dispatch_table.get(type(self._original))
+        recipe = reduce(original) if reduce else original.__reduce_ex__(protocol)
+        if isinstance(recipe, str):  # a singleton
+            return lambda: original, ()
 
         def make(*arguments: Any) -> Any:
-            made = recipe[0](*arguments)
-            report(self, made)
+            made = self._memo[id(original)] = recipe[0](*arguments)  # for its parts that refer back to it
             return made
 
         return make, *recipe[1:]
 
-    return reduce
+
+_DEFAULTS: Final[dict[str, Any]] = {
+    "__copy__": lambda self: copy.copy(_Recipe(self, {})),
+    "__deepcopy__": lambda self, memo: copy.deepcopy(_Recipe(self, memo), memo),
+}

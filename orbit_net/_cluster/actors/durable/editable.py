@@ -1,7 +1,7 @@
 """The form in which an operator sees and edits a state, and the validation of an edited one. No I/O.
 
 A record keeps tags in a tree beside the value, which an edit would put out of step. Here each value has its own: an
-object in the field ``$type``, and a string or array in a wrapper ``{"$type": tag, "$value": value}``. An object that
+object in the field ``$type``, and any other value in a wrapper ``{"$type": tag, "$value": value}``. An object that
 itself has a field ``$value`` is wrapped too, without a tag.
 """
 
@@ -13,7 +13,7 @@ from orbit_net._base.strict_json import read_own_json, write_json
 from orbit_net._cluster.actors.durable.attributes import Derived
 from orbit_net._cluster.actors.durable.conversion import Mismatch, within
 from orbit_net._cluster.actors.durable.state import StoredState, stored_json
-from orbit_net._cluster.actors.durable.tags import INLINE, TaggedDict, tag_of, tags_of, with_tags
+from orbit_net._cluster.actors.durable.tags import INLINE, TaggedDict, member_of, tag_of, tags_of, with_tags
 from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 
 if TYPE_CHECKING:
@@ -28,6 +28,8 @@ def to_editable(value: Any) -> Any:
     """Return the editable form of a JSON value with tags."""
     if isinstance(value, dict):
         fields = {name: to_editable(one) for name, one in value.items()}
+        if member := member_of(value):
+            return {INLINE: member, _VALUE: fields}
         if isinstance(value, TaggedDict):
             fields = {INLINE: value.tag, **fields}
         return {_VALUE: fields} if _VALUE in fields else fields
@@ -60,9 +62,9 @@ def validated(schema: ActorSchema, edited: Any, version: int, stored: Any) -> St
             f"it has schema version {version}, and the class has only {schema.version}; "
             f'convert the state, and set "schema" to {schema.version}'
         )
-    data = from_editable(edited)
-    for step in range(version, schema.version):
-        data = schema.actor_class.upgrade_state(data, step)
+    data = schema.upgraded_json(from_editable(edited), version)
+    if version < schema.version:
+        schema.state.completed(data)  # only this sees which values the hook has rebuilt
     codec, unknown, tree = schema.state, UnknownFields(), tags_of(data)
     given = StoredState(within("state", stored_json, data), "" if tree is None else write_json(tree))
     state = codec.read(given, unknown)

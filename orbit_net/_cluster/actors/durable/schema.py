@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from contextlib import suppress
+from functools import cached_property, partial, reduce
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin
 
@@ -12,6 +13,7 @@ from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is_typed
 from orbit_net._cluster.actors.durable.classes import is_message
 from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
+from orbit_net._cluster.actors.durable.rebuilt import marking_rebuilt
 from orbit_net._cluster.actors.durable.state import StateCodec
 from orbit_net._cluster.actors.durable.tags import inlined
 from orbit_net._cluster.actors.durable.unions import FOR_OLD_PROXY
@@ -32,13 +34,16 @@ _CACHED: Final = "__orbit_schema__"
 class MethodSchema:
     """Converts the arguments and the result of one method. Conversions raise :class:`Mismatch`."""
 
-    def __init__(self, name: str, function: Callable[..., Any], parameters: MethodParameters) -> None:
+    def __init__(
+        self, name: str, function: Callable[..., Any], parameters: MethodParameters, *, exact: bool = False
+    ) -> None:
         self.name = name
+        self._function = function
         self.parameters = parameters
         self.transactional: bool = getattr(function, TRANSACTIONAL, False)
         if self.transactional and getattr(function, REENTRANT, False):
             raise ConfigurationError(f"{function.__qualname__} cannot be both @transactional and @reentrant")
-        hints, strict = hints_of(function), Converters()
+        hints, strict = hints_of(function), Converters(exact=exact)
 
         def converter(name: str, converters: Converters = strict) -> Converter:
             try:
@@ -74,6 +79,11 @@ class MethodSchema:
         self.returns_classes = results.has_classes
         self.returns_members = results.has_tagged_classes
         """Whether the result may have a class in a union."""
+
+    @cached_property
+    def exact(self) -> MethodSchema:
+        """The same method for arguments that are saved, which must keep their values and types."""
+        return MethodSchema(self.name, self._function, self.parameters, exact=True)
 
     def result_text(self, value: Any, header: Header, unknown: UnknownFields | None = None) -> str:
         """Return the JSON of a result. A proxy that has sent tags gets union members by name, and unknown fields."""
@@ -177,9 +187,12 @@ class ActorSchema:
         """Return stored state as text of the current schema. Raises :class:`Mismatch`, or the upgrade hook's error."""
         if version > self.version:
             raise Mismatch(f"it has schema version {version}, and this node's class has only {self.version}")
-        for step in range(version, self.version):
-            data = self.actor_class.upgrade_state(data, step)
-        return self.state.completed(data)
+        return self.state.completed(self.upgraded_json(data, version))
+
+    def upgraded_json(self, data: Any, version: int) -> Any:
+        """Return the JSON of a state after each ``upgrade_state`` step from ``version``. Raises the hook's error."""
+        steps = range(version, self.version)
+        return marking_rebuilt(partial(reduce, self.actor_class.upgrade_state, steps), data) if steps else data
 
 
 def state_type_of(actor_class: type) -> Any:

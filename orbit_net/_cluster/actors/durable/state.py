@@ -101,12 +101,22 @@ class StateCodec:
             if unknown is None or not unknown.keeps_unknown():
                 written = self._encode(state)
             else:
-                written = unknown.encode_state(self._encode, original, state)
+                written, replaced = unknown.encode_state(self._encode, original, state)
+                self._report_replaced(replaced)
             text = stored_json(written, may_be_deep=self._may_be_deep)
             tree = None if tags.latest[0] is before else tags.tags_of(written)
             return StoredState(text, "" if tree is None else stored_json(tree))
         except (Mismatch, RecursionError) as error:
             raise below("state", error) from None
+
+    def _report_replaced(self, names: set[str]) -> None:
+        for name in sorted(names):
+            if self._is_new(f"replaced {name}"):
+                text = (
+                    "%s has replaced an object that had the unknown field %s, and the new one does not have it; "
+                    "if that is meant as a copy, change the object in place"
+                )
+                _log.warning(text, self._actor_name, name)
 
     def read(self, stored: StoredState, unknown: UnknownFields | None = None) -> Any:
         """Return a new object. Without ``unknown``, a field that the class does not have is an error."""

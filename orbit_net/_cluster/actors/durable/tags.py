@@ -1,17 +1,22 @@
 """Tags: the parts of a value that its JSON does not show. No I/O.
 
-A tag is the class of a union member, the time zone of a time, or ``tuple`` for a tuple without an annotation. In memory
-it is an attribute of the JSON value. In a record or a header, all tags form a tree *beside* the value, which a reader
-that does not know it ignores. A node of that tree is a tag, an array with a node or null for each item, or an object
-with the tag in ``is``, the nodes of fields in ``.name``, and those of items in ``items``.
+A tag is the class of a union member, the time zone of a time, ``tuple`` for a tuple without an annotation, or ``as``
+and the annotation of a union member that is no class with fields. In memory it is an attribute of the JSON value.
+
+In a record or a header, all tags form a tree *beside* the value, which a reader that does not know it ignores. A node
+of that tree is a tag, an array with a node or null for each item, or an object with the tag in ``is``, the nodes of
+fields in ``.name``, and those of items in ``items``.
 """
 
 from __future__ import annotations
 
+from copy import copy
 from typing import Any, Final
 
 INLINE: Final = "$type"
 """The field that names the class inside an object, where another member of its union has the same fields."""
+MEMBER: Final = "as "
+"""The prefix of a tag that names a union member by its annotation. It is never written into an object."""
 _TUPLE: Final = "tuple"
 
 
@@ -23,6 +28,21 @@ class TaggedDict(dict[str, Any]):
     tag: str
     fields: tuple[str, ...]
 
+    def __missing__(self, key: str) -> str:
+        """Show the class name to ``upgrade_state``, without adding a field that existing hooks do not expect."""
+        if key != INLINE or member_of(self):
+            raise KeyError(key)
+        return self.tag
+
+    def copy(self) -> TaggedDict:
+        """Return a shallow copy with the same tag."""
+        return copy(self)
+
+    def __or__(self, other: Any) -> Any:
+        merged = self.copy()
+        merged.update(other)
+        return merged
+
 
 class _List(list[Any]):
     __slots__ = ("tag",)
@@ -32,7 +52,17 @@ class _Text(str):
     pass
 
 
-_TAGGED: Final[dict[type, Any]] = {dict: TaggedDict, list: _List, str: _Text}
+class _Int(int):
+    pass
+
+
+class _Float(float):
+    pass
+
+
+_TAGGED: Final[dict[type, Any]] = {dict: TaggedDict, list: _List, str: _Text, int: _Int, float: _Float}
+UNTAGGED: Final[dict[type, Any]] = {kind: plain for plain, kind in _TAGGED.items()}
+"""The JSON type of each class that holds a tag."""
 _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 
 latest: Final = [object()]
@@ -40,7 +70,7 @@ latest: Final = [object()]
 
 
 def tagged(value: Any, tag: str) -> Any:
-    """Return a JSON object, array or string with a tag. Other values cannot have one."""
+    """Return a JSON value with a tag. A boolean, None and a value that has a tag are returned as they are."""
     kind = _TAGGED.get(type(value))
     if kind is None:
         return value
@@ -53,12 +83,17 @@ def tag_of(value: Any) -> str | None:
     """Return the tag of a JSON value, or None."""
     if isinstance(value, dict) and type(inline := value.get(INLINE)) is str:
         return inline
-    return getattr(value, "tag", None) if isinstance(value, (TaggedDict, _List, _Text)) else None
+    return getattr(value, "tag", None) if type(value) in UNTAGGED else None
+
+
+def member_of(value: Any) -> str | None:
+    """Return the tag of a JSON value if it starts with :data:`MEMBER`, or else None."""
+    return value.tag if type(value) in UNTAGGED and value.tag.startswith(MEMBER) else None
 
 
 def tags_of(value: Any, tuples: bool = True) -> Any:
     """Return the tree of a JSON value's tags, or None if it has none. Without ``tuples``, those count as lists."""
-    tag = value.tag if isinstance(value, (TaggedDict, _List, _Text)) else None  # type: ignore[union-attr]
+    tag = value.tag if type(value) in UNTAGGED else None
     inside: Any = None
     if isinstance(value, dict):
         for name, one in value.items():
@@ -106,5 +141,5 @@ def inlined(value: Any) -> Any:
     """Return a copy of a JSON value in which each tagged object names its class."""
     if isinstance(value, dict):
         fields = {name: inlined(one) for name, one in value.items()}
-        return {INLINE: tag_of(value), **fields} if isinstance(value, TaggedDict) else fields
+        return {INLINE: tag_of(value), **fields} if isinstance(value, TaggedDict) and not member_of(value) else fields
     return [inlined(one) for one in value] if isinstance(value, (list, tuple)) else value

@@ -220,13 +220,13 @@ class TurnContext(WaitChain):
         self.owner.schema.state.report_references(actor, state.value)
         return document if changed is None else Document(changed, document.reminders, document.receipts)
 
-    def _scheduled(self, method: str, arguments: Sequence[Any]) -> tuple[str, Any]:
+    def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
         """Return the JSON of the arguments of a timer or reminder, and their tags."""
         schema = self.owner.schema.method(method)
         try:
             schema.parameters.check(arguments, {})
-            placed, _ = visiting(self.unknown, schema.encode, arguments, {})
-            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=False)))
+            placed, _ = visiting(self.unknown, (schema.exact if is_saved else schema).encode, arguments, {})
+            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=is_saved)))
         except (TypeError, Mismatch) as error:
             raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 
@@ -241,7 +241,7 @@ class TurnContext(WaitChain):
     ) -> None:
         """Add or replace a reminder. Without ``is_relative``, its first time was given as a date."""
         self._require_state()
-        given, tags = self._scheduled(method, arguments)
+        given, tags = self._scheduled(method, arguments, is_saved=True)
         now = self.owner.host.clock()
         due = min(ceil((now + after) * 1_000), _MAX_MILLISECONDS)
         period = None if every is None else min(ceil(every * 1_000), _MAX_MILLISECONDS)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from contextlib import suppress
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json, write_json
@@ -12,18 +14,23 @@ from orbit_net._cluster.actors.durable.conversion import (
     IGNORE_UNKNOWN,
     Mismatch,
     Visitor,
+    is_same,
     unexpected,
     visiting,
     visitor,
 )
-from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, tag_of
+from orbit_net._cluster.actors.durable.rebuilt import Rebuilt
+from orbit_net._cluster.actors.durable.tags import INLINE, MEMBER, UNTAGGED, is_reshaped, member_of, tag_of, tagged
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from orbit_net._cluster.actors.durable.conversion import Converter, Shape
 
 _log: Final = logging.getLogger("orbit_net.messaging")
+
+_UNREADABLE: Final = object()
+_SIMPLE: Final = frozenset({str, int, bool})
 
 FOR_OLD_PROXY: Final = Visitor()
 """Encodes a result for a proxy of 0.2.0, which reads it as the first member that fits, whatever other fields it has."""
@@ -34,10 +41,23 @@ class Ambiguous(Mismatch):
 
 
 class UnionConverter:
-    """Converts the values of two or more ``members``, whose classes write tags. ``stored`` is for state."""
+    """Converts the values of two or more ``members``, whose classes write tags. ``stored`` is for state.
 
-    def __init__(self, members: Sequence[Converter], names: str, *, stored: bool) -> None:
+    With ``exact``, a value of another member is tagged with that member's label if it would otherwise be read as an
+    equal value of another type. One that would be read as a different value is rejected, since earlier releases read
+    the same records without these tags.
+    """
+
+    def __init__(
+        self, members: Sequence[Converter], labels: Sequence[str], names: str, *, stored: bool, exact: bool
+    ) -> None:
         self._members = members
+        self._exact = exact
+        self._tags = [MEMBER + label for label in labels]
+        self._plain = {one.plain for one in takewhile(_reads_no_other_scalar, members)} - {None}
+        """The types whose values are their own JSON, which no earlier member reads."""
+        self._has_rivals = sum(one.plain not in _SIMPLE for one in members) > 1
+        """Whether two members may be containers, whose values may differ only in the types of their items."""
         self._names = names
         self._stored = stored
         classes = [(one, one.shape) for one in members if one.shape is not None and one.shape.name]
@@ -51,6 +71,8 @@ class UnionConverter:
     def encode(self, value: Any) -> Any:
         """Return the JSON of a value."""
         member = self._by_kind.get(type(value))
+        if member is None and self._exact:
+            return value if type(value) in self._plain else self._encode_exactly(value)
         written = self._encode_first(value) if member is None else member.encode(value)
         shape = None if member is None else member.shape
         if member is not None and visitor.get() is FOR_OLD_PROXY:
@@ -59,7 +81,8 @@ class UnionConverter:
                 raise self._misread(value)
             return written
         if shape is None or shape.name not in self._by_name or tag_of(written) is None:
-            if not self._reads_as(written if self._stored else _untagged(written), value):
+            read = self._read(written if self._stored else _untagged(written))
+            if not (read == value or is_same(read, value)) or (self._exact and type(read) is not type(value)):
                 raise self._misread(value)
         elif shape.kind in self._contested and not self._reads_as_class(_untagged(written), shape.kind):
             # Readers that get no tags must not take it for the other member.
@@ -71,20 +94,51 @@ class UnionConverter:
 
     def _encode_first(self, value: Any) -> Any:
         for member in self._members:
+            if (
+                member.plain in _SIMPLE and value is not None and not isinstance(value, member.plain)
+            ):  # faster than its error
+                continue
             try:
                 return member.encode(value)
             except Mismatch:
                 continue
         raise unexpected(self._names, value)
 
+    def _encode_exactly(self, value: Any) -> Any:
+        """Write a value as the member that has its types, or else as the first one that converts it to an equal one."""
+        written = self._encode_first(value)
+        read = self._read(written)
+        if (type(read) is type(value) and not self._has_rivals and read == value) or is_same(read, value):
+            return written
+        equal = []
+        for member, tag in zip(self._members, self._tags, strict=True):
+            with suppress(Mismatch):
+                written = member.encode(value)
+                meant = visiting(IGNORE_UNKNOWN, member.decode, written)
+                if is_same(meant, value):
+                    equal = [(written, meant, tag)]
+                    break
+                if meant == value:
+                    equal.append((written, meant, tag))
+        for written, meant, tag in equal[:1]:
+            if is_same(read := self._read(written), meant):
+                return written
+            if read == value and is_same(self._read(labelled := tagged(written, tag)), meant):
+                return labelled
+        raise self._misread(value)
+
     def _misread(self, value: Any) -> Mismatch:
         return Mismatch(f"the {type(value).__name__} would be read as another member of {self._names}")
 
-    def _reads_as(self, written: Any, value: Any) -> bool:
+    def _read(self, written: Any) -> Any:
         try:
-            return bool(visiting(IGNORE_UNKNOWN, self.decode, written) == value)
+            return visiting(IGNORE_UNKNOWN, self.decode, written)
         except Ambiguous:
-            return False
+            return _UNREADABLE
+        except Mismatch:
+            if tag_of(written) is None:
+                raise
+            return _UNREADABLE  # a key of a dictionary is taken for a class name
 
     def _reads_as_class(self, written: Any, kind: type) -> bool:
         """Return whether ``kind`` is both the first member that fits, which 0.2.0 reads, and the only best one."""
@@ -96,10 +150,17 @@ class UnionConverter:
 
     def decode(self, value: Any) -> Any:
         """Return the value of the tagged member, or else of the member that fits best."""
+        if type(value) in self._plain:
+            return value
         tag = None if isinstance(value, str) else tag_of(value)
         member = self._by_name.get(tag or "")
-        if member is not None and not is_reshaped(value):
+        if member is not None and not (is_reshaped(value) and _was_converted(member, value.fields, value)):
             return member.decode(value)
+        if type(value) in UNTAGGED and (label := member_of(value)):
+            value, tag = UNTAGGED[type(value)](value), None
+            if label in self._tags:
+                with suppress(Mismatch):  # upgrade_state has changed its items
+                    return self._members[self._tags.index(label)].decode(value)
         # A member that lacks some of the fields is the last resort.
         fits = self._fits(value) if visitor.get() is None else visiting(None, self._fits, value)
         if not fits and visitor.get() is not None:
@@ -109,6 +170,12 @@ class UnionConverter:
         try:
             if fits:
                 member, decoded = self._best(fits, value)
+                if isinstance(value, Rebuilt):
+                    self._check_origins(value, member)
+                if self._by_name.get(tag or "", member) is not member and not self._has_warned:
+                    self._has_warned = True
+                    text = "upgrade_state has given a stored %s the fields of %s, so it is read as that class"
+                    _log.warning(text, tag, type(decoded).__name__)
                 if len(fits) > 1 and not self._has_warned and fits[1][0].shape is not None:
                     self._has_warned = True
                     text = "a stored value without a class name fits several members of %s, and is read as %s"
@@ -116,15 +183,27 @@ class UnionConverter:
                 if visitor.get() is None:
                     return decoded
         except Ambiguous:
-            if member is None:
+            if tag not in self._by_name:
                 raise
         assert member is not None
         return member.decode(value)
+
+    def _check_origins(self, value: Rebuilt, chosen: Converter) -> None:
+        """Raise :class:`Ambiguous` if a value that ``upgrade_state`` has built may be of another member."""
+        for tag, fields in sorted(value.origins):
+            former = self._by_name.get(tag, chosen)
+            if former is not chosen and _can_read(former, value) and not _was_converted(former, fields, value):
+                raise Ambiguous(
+                    f"upgrade_state has built it without a class name, and it may have been a {tag}; "
+                    f'change the stored value in place, or copy its field "{INLINE}"'
+                )
 
     def _fits(self, value: Any) -> list[tuple[Converter, Any]]:
         """Return the members that can read a value, each with its result, up to the first that has no fixed fields."""
         fits = []
         for member in self._members:
+            if member.plain in _SIMPLE and value is not None and not isinstance(value, member.plain):
+                continue
             try:
                 fits.append((member, member.decode(value)))
             except Ambiguous:
@@ -146,6 +225,29 @@ class UnionConverter:
             advice = f'name its class in the field "{INLINE}"' + (" with upgrade_state" if self._stored else "")
             raise Ambiguous(f"it fits both {names}; {advice}")
         return best[0][0] if best else fits[0]
+
+
+def _reads_no_other_scalar(member: Converter) -> bool:
+    return member.plain in _SIMPLE or (member.shape is not None and member.shape.fields is not None)
+
+
+def _can_read(member: Converter, value: Any, active: Visitor | None = IGNORE_UNKNOWN) -> bool:
+    try:
+        visiting(active, member.decode, value)
+    except Mismatch:
+        return False
+    return True
+
+
+def _was_converted(member: Converter, before: Collection[str], value: Any) -> bool:
+    """Return whether ``upgrade_state`` has added a field that a member lacks, or removed one that it requires."""
+    if member.shape is None or not isinstance(value, dict):
+        return False
+    if member.shape.fields is None:  # a message
+        return value.keys() != set(before) and not _can_read(member, value, None)
+    fields = set(member.shape.fields)
+    has_lost = not fields.intersection(before) <= value.keys()
+    return not value.keys() <= {*fields, *before} or (has_lost and not _can_read(member, value))
 
 
 def _is_exact(shape: Shape, value: Any) -> bool:

@@ -1,19 +1,26 @@
 """Keeps the fields that a newer class has written and this node's class lacks, and writes them back. No I/O.
 
 They are kept beside the objects, by identity, so a program cannot see them. A copy of an object, as by
-``dataclasses.replace``, has them too, and a newly constructed object never does.
+``dataclasses.replace``, has them too, and a newly constructed object never does. For protobuf messages, see
+:mod:`message_fields`.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
-from orbit_net._cluster.actors.durable.conversion import Mismatch, Visitor, visiting, visitor
+from orbit_net._cluster.actors.durable.conversion import Visitor, visiting, visitor
 from orbit_net._cluster.actors.durable.copies import track_copies
+from orbit_net._cluster.actors.durable.message_fields import (
+    Parsed,
+    is_google,
+    mark,
+    markers_of,
+    messages_in,
+    unknown_fields,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -21,15 +28,31 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.conversion import Shape
 
 
+class _Kept(NamedTuple):
+    owner: Any
+    """Keeps the object's identity in use."""
+    kind: type
+    fields: Any
+
+    def names(self) -> list[str]:
+        fields = self.fields.stored if isinstance(self.fields, Parsed) else self.fields
+        return [f"{self.kind.__name__}.{name}" for name in (fields if isinstance(fields, dict) else ["…"])]
+
+
 class UnknownFields(Visitor):
     """The objects that one turn has read, with their unknown fields."""
 
-    __slots__ = ("_objects", "_unknown")
+    __slots__ = ("_new_kinds", "_objects", "_restored", "_state", "_unknown")
 
     def __init__(self) -> None:
         self._objects: dict[int, Any] = {}
-        self._unknown: dict[int, tuple[Any, Shape, Any]] = {}
-        """By identity: the object, which keeps that identity in use, its shape and its unknown fields."""
+        self._unknown: dict[int | bytes, _Kept] = {}
+        """By the identity of the object, and for Google's messages also by marker."""
+        self._state: Any = None
+        self._restored: set[int] | None = None
+        """While a state is written: the identities of the ``fields`` that it has."""
+        self._new_kinds: set[type] | None = None
+        """While a state is written: the classes of its objects that have no unknown fields and were not read."""
 
     @property
     def objects(self) -> Iterable[Any]:
@@ -46,33 +69,67 @@ class UnknownFields(Visitor):
 
     def names(self) -> set[str]:
         """Return the unknown fields as ``Class.field``."""
-        return {
-            f"{shape.kind.__name__}.{name}"
-            for _, shape, unknown in self._unknown.values()
-            for name in (unknown if isinstance(unknown, dict) else ["…"])
-        }
+        return {name for kept in self._unknown.values() for name in kept.names()}
 
     def decoded(self, shape: Shape, value: Any, unknown: Any) -> None:
         """Record an object."""
         self._objects[id(value)] = value
-        if unknown is not None:
-            self._unknown[id(value)] = value, shape, unknown
-            track_copies(shape.kind, _on_copy)
+        if isinstance(unknown, Parsed):
+            self._objects.update((id(message), message) for message, _ in messages_in(value, unknown.known))
+            for message, fields in list(unknown_fields(value, unknown)):
+                kept = _Kept(message, type(message), fields)
+                self._keep(
+                    self._unknown.setdefault(mark(message, fields), kept) if is_google(message) else kept, message
+                )
+        elif unknown is not None:
+            self._keep(_Kept(value, shape.kind, unknown), value)
+
+    def _keep(self, kept: _Kept, owner: Any) -> None:
+        self._unknown[id(owner)] = kept._replace(owner=owner)
+        track_copies(kept.kind, _on_copy)
 
     def pass_on(self, original: Any, successor: Any) -> None:
         """Give the unknown fields of an object to another of its class, unless that has its own."""
         if (kept := self._unknown.get(id(original))) is not None and type(successor) is type(original):
-            self._unknown.setdefault(id(successor), (successor, *kept[1:]))
+            self._unknown.setdefault(id(successor), kept._replace(owner=successor))
 
     def encoded(self, shape: Shape, value: Any, written: Any) -> None:
         """Add the unknown fields to an object's JSON."""
-        if id(value) in self._unknown:
-            _restore(written, self._unknown[id(value)][2])
+        if not self._unknown:
+            return
+        if shape.fields is not None or isinstance(value, dict):
+            self._write(shape.kind, value, written, [id(value)])
+            return
+        for message, part in messages_in(value, written):
+            keys: list[int | bytes] = [*markers_of(message)] if is_google(message) else []
+            if not is_google(message) or (message is self._state and not keys):
+                keys = [id(message)]
+            self._write(type(message), message, part, keys)
 
-    def encode_state(self, encode: Callable[[Any], Any], original: Any, state: Any) -> Any:
-        """Return the JSON of a state. ``original`` is the one that was read, whose fields pass to any successor."""
+    def _write(self, kind: type, value: Any, written: Any, keys: Iterable[int | bytes]) -> None:
+        found = [self._unknown[key].fields for key in keys if key in self._unknown]
+        for fields in found:
+            _restore(written, fields)
+        if self._restored is not None and self._new_kinds is not None:
+            self._restored.update(map(id, found))
+            if not found and id(value) not in self._objects:
+                self._new_kinds.add(kind)
+
+    def encode_state(self, encode: Callable[[Any], Any], original: Any, state: Any) -> tuple[Any, set[str]]:
+        """Return the JSON of a state. ``original`` is the one that was read, whose fields pass to any successor.
+
+        Also returns the unknown fields that are gone with their object while there is a new one of its class, which
+        may be a copy that could not be tracked.
+        """
         self.pass_on(original, state)
-        return visiting(self, encode, state)
+        restored, new_kinds = set[int](), set[type]()
+        self._state, self._restored, self._new_kinds = state, restored, new_kinds
+        try:
+            written = visiting(self, encode, state)
+        finally:
+            self._state = self._restored = self._new_kinds = None
+        lost = (kept for kept in self._unknown.values() if kept.kind in new_kinds and id(kept.fields) not in restored)
+        return written, {name for kept in lost for name in kept.names()}
 
 
 def _on_copy(original: Any, copy: Any) -> None:
@@ -84,77 +141,9 @@ def _on_copy(original: Any, copy: Any) -> None:
 
 def _restore(written: Any, unknown: Any) -> None:
     tags.latest[0] = object()  # the fields may have tags
-    if isinstance(unknown, MessageRest):
+    if isinstance(unknown, Parsed):
         unknown.restore(written)
     elif isinstance(written, list):
         written.extend(unknown)
     else:
         written.update(unknown)
-
-
-class MessageRest:
-    """The parts of a message's ProtoJSON that parsing has dropped, at any depth. ``known`` is the JSON of the rest."""
-
-    def __init__(self, stored: Any, known: Any) -> None:
-        self._own: dict[str, Any] = {}
-        self._inside: dict[Any, MessageRest] = {}
-        self._items: list[str] = []
-        if isinstance(stored, dict) and isinstance(known, dict):
-            spellings = set(map(_spelling, known))
-            self._own = {name: one for name, one in stored.items() if _spelling(name) not in spellings}
-            self._inside = {name: MessageRest(one, known[name]) for name, one in stored.items() if name in known}
-        elif isinstance(stored, list) and isinstance(known, list):
-            if len(stored) != len(known):
-                raise Mismatch("a repeated field has an enum value that this node's class lacks")
-            self._inside = dict(enumerate(map(MessageRest, stored, known)))
-            self._items = list(map(write_json, known))
-        self._inside = {step: rest for step, rest in self._inside.items() if rest}
-
-    def __bool__(self) -> bool:
-        return bool(self._own or self._inside)
-
-    def restore(self, written: Any) -> None:
-        """Add the parts to new JSON of the message. An item is recognised by its content, or else by its index."""
-        if isinstance(written, dict):
-            spellings = set(map(_spelling, written))
-            for name, rest in self._inside.items():
-                rest.restore(written.get(name))
-            written.update({name: one for name, one in self._own.items() if _spelling(name) not in spellings})
-        elif isinstance(written, list) and self._inside:
-            positions = defaultdict[str, list[int]](list)
-            for index in reversed(range(len(written))):
-                positions[write_json(written[index])].append(index)
-            moved = [positions[text].pop() if positions[text] else None for text in self._items]
-            changed = {index for left in positions.values() for index in left}
-            # With as many items as before and none moved, an item that differs was changed in place.
-            in_place = len(written) >= len(moved) and all(new in (None, old) for old, new in enumerate(moved))
-            for old, rest in self._inside.items():
-                if (new := moved[old]) is not None:
-                    rest.restore(written[new])
-                elif in_place and old in changed:
-                    rest.restore(written[old])
-
-
-def without_dropped_names(stored: Any, known: Any) -> Any:
-    """Return a message's JSON in which each string that parsing has dropped is replaced by an invalid value.
-
-    Parsing drops unknown enum values like unknown fields. With this it fails for the first, and ignores the second.
-    """
-    if isinstance(stored, list) and isinstance(known, list):
-        return list(map(without_dropped_names, stored, known))
-    if not (isinstance(stored, dict) and isinstance(known, dict)):
-        return stored
-    kept = {_spelling(name): one for name, one in known.items()}
-
-    def replaced(name: str, one: Any) -> Any:
-        if _spelling(name) in kept:
-            return without_dropped_names(one, kept[_spelling(name)])
-        names = one.values() if isinstance(one, dict) else one if isinstance(one, list) else [one]
-        return [[None]] if any(isinstance(part, str) and part.isidentifier() for part in names) else one
-
-    return {name: replaced(name, one) for name, one in stored.items()}
-
-
-def _spelling(name: str) -> str:
-    """Return what the two spellings of a field's name in ProtoJSON have in common."""
-    return name.replace("_", "").lower()

@@ -28,17 +28,20 @@ from orbit_net._cluster.actors.durable.classes import (
     stored_names,
 )
 from orbit_net._cluster.actors.durable.conversion import (
+    IGNORE_UNKNOWN,
     Converter,
     Mismatch,
     Shape,
     below,
     checked,
+    is_same,
     unexpected,
+    visiting,
     visitor,
     within,
 )
 from orbit_net._cluster.actors.durable.scalars import SCALARS, STORED_SCALARS
-from orbit_net._cluster.actors.durable.tags import tag_of, tagged
+from orbit_net._cluster.actors.durable.tags import UNTAGGED, tag_of, tagged
 from orbit_net._cluster.actors.durable.unions import UnionConverter
 from orbit_net.errors import ConfigurationError
 
@@ -63,11 +66,16 @@ _LOSSY: Final = {deque: "list", defaultdict: "dict"}
 
 
 class Converters:
-    """Compiles annotations. With ``stored``, writing rejects every value that would not be equal after reading."""
+    """Compiles annotations.
 
-    def __init__(self, *, stored: bool = False) -> None:
+    With ``exact``, writing rejects a value that would be read as another value or type than its annotation says, and
+    the result is for a converter without options. ``stored`` is for state, and also checks attributes and constructors.
+    """
+
+    def __init__(self, *, stored: bool = False, exact: bool = False) -> None:
         self._stored = stored
-        self._scalars = STORED_SCALARS if stored else SCALARS
+        self._exact = exact or stored
+        self._scalars = STORED_SCALARS if self._exact else SCALARS
         self._classes: dict[type, Converter] = {}
         self._unfinished: set[type] = set()
         self.has_decimals = False
@@ -106,7 +114,7 @@ class Converters:
             return _collection(_COLLECTIONS[origin], self.of(arguments[0] if arguments else Any, in_union=in_union))
         if origin in _MAPPINGS:
             key, value = arguments or (str, Any)
-            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union))
+            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union), exact=self._exact)
         if origin in _LOSSY or arguments or not isinstance(origin, type):
             raise _unsupported(annotation)
         known = self._classes
@@ -151,7 +159,7 @@ class Converters:
         encode, decode, plain, _ = others[0]
         if len(others) > 1:
             names = " | ".join(getattr(member, "__name__", str(member)) for member in members)
-            union = UnionConverter(others, names, stored=self._stored)
+            union = UnionConverter(others, [*map(_label, kinds)], names, stored=self._stored, exact=self._exact)
             encode, decode = union.encode, union.decode
         if NoneType not in members:
             return Converter(encode, decode, plain)
@@ -160,6 +168,18 @@ class Converters:
             lambda value: None if value is None else decode(value),
             plain or NoneType,
         )
+
+
+def _label(annotation: Any) -> str:
+    """Return the name of a union's member in a tag, which does not depend on modules or on the order of members."""
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin in (Union, UnionType):
+        return " | ".join(sorted(map(_label, arguments)))
+    if origin is Literal:
+        return "Literal"
+    if origin is not None:
+        return f"{_label(origin)}[{', '.join(map(_label, arguments))}]"
+    return name_of(annotation) if isinstance(annotation, type) else getattr(annotation, "__name__", "...")
 
 
 def _field_names(kind: Any) -> tuple[str, ...] | None:
@@ -218,6 +238,8 @@ def _literal(values: tuple[Any, ...]) -> Converter:
         raise ConfigurationError(f"the values of Literal{list(values)} must be strings, integers, booleans or None")
 
     def check(value: Any) -> Any:
+        if type(value) in UNTAGGED:
+            value = UNTAGGED[type(value)](value)
         if not any(type(value) is type(one) and value == one for one in values):
             raise Mismatch(f"expected one of {', '.join(map(repr, values))}")
         return value
@@ -278,7 +300,7 @@ def _fixed(items: list[Converter]) -> Converter:
     return Converter(lambda value: convert(0, value), lambda value: tuple(convert(1, value)))
 
 
-def _mapping(key: Converter, item: Converter) -> Converter:
+def _mapping(key: Converter, item: Converter, *, exact: bool) -> Converter:
     """A key that is not a string in JSON is written as its JSON text."""
     plain_key, plain = str if key.plain is str else None, item.plain
 
@@ -294,6 +316,8 @@ def _mapping(key: Converter, item: Converter) -> Converter:
                 raise error from None
 
     def write_key(value: Any) -> str:
+        if type(value) is int and key is SCALARS[int] and value.bit_length() < 64:
+            return str(value)
         written = key.encode(value)
         try:
             text = str.__str__(written) if isinstance(written, str) else write_json(written)
@@ -301,9 +325,15 @@ def _mapping(key: Converter, item: Converter) -> Converter:
             raise Mismatch(str(error)) from None
         if isinstance(value, time) and tag_of(written) is not None:
             raise Mismatch("the time would lose its time zone as a key")
-        if text is not value and read_key(text) != value:
+        if text is not value and (read := read_key(text)) is not value and not is_kept(value, written, read):
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
         return text
+
+    def is_kept(value: Any, written: Any, read: Any) -> bool:
+        if read != value:
+            return False
+        # A key has no tag, and no quotes that distinguish 1 from "1".
+        return not exact or is_same(read, value) or is_same(read, visiting(IGNORE_UNKNOWN, key.decode, written))
 
     def convert(keys: Callable[[Any], Any], values: Callable[[Any], Any], given: Any) -> Any:
         if type(given) is not dict and not isinstance(given, collections.abc.Mapping):

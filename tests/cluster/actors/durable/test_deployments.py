@@ -16,7 +16,7 @@ from orbit_net._cluster.actors.durable.header import Header
 from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net.actors import Actor, stored_as, transactional
 from orbit_net.errors import ConfigurationError, InvocationFailed
-from orbit_net.proto.orbit.shared import KeyProto
+from orbit_net.proto.orbit.shared import AddressableReferenceProto, KeyProto
 from support.scripted_actors import run, scripted
 from support.wallets import Purse, ScriptedStore, Wallet, nodes
 
@@ -93,7 +93,42 @@ async def test_stored_actor_state_embeds_union_type_tags_only_in_ambiguous_value
     assert store.document("Box")["state"] == {"value": [{"amount": 2, "reason": "y", "$type": "Refund"}]}
 
 
-async def test_actor_state_migration_may_reorder_or_convert_union_members(deploy):
+def renaming(entry):
+    return {"cents" if name == "amount" else name: one for name, one in entry.items()}
+
+
+def in_place(entry):
+    entry["cents"] = entry.pop("amount")
+    return entry
+
+
+@pytest.mark.parametrize(
+    ("convert", "refund_fields", "is_read"),
+    [
+        (in_place, [("note", str, "")], True),
+        (lambda entry: in_place(entry.copy()), [("note", str, "")], True),
+        (lambda entry: in_place(entry | {}), [("note", str, "")], True),
+        (lambda entry: {"$type": entry["$type"], **renaming(entry)}, [("note", str, "")], True),
+        (renaming, [("note", str, "")], False),
+        (renaming, [("reason", str, "")], True),
+    ],
+)
+async def test_upgrade_hook_keeps_the_class_of_a_union_member_or_fails(deploy, store, convert, refund_fields, is_read):
+    old = make_dataclass("Charge", [("amount", int), ("note", str)]), make_dataclass("Refund", [("amount", int)])
+    charge = make_dataclass("Charge", [("cents", int), ("note", str), ("tax", int, 0)])
+    refund = make_dataclass("Refund", [("cents", int), *refund_fields])
+    await put(await deploy(holder(list[old[0] | old[1]])), [old[0](100, "rent"), old[1](30)])
+    upgrade = classmethod(lambda cls, data, version: {"value": [*map(convert, data["value"])]})
+    actor = await deploy(holder(list[charge | refund], schema_version=2, upgrade_state=upgrade))
+    if is_read:
+        assert await get(actor) == [charge(100, "rent"), refund(30)]
+    else:
+        with pytest.raises(InvocationFailed, match=r"state\.value\[0\]: upgrade_state .* may have been a Charge"):
+            await get(actor)
+    assert len(store.commits) == 1
+
+
+async def test_actor_state_migration_may_reorder_or_convert_union_members(deploy, caplog):
     def upgrade_state(cls, data, version):
         data["value"][0]["reason"] = "converted"
         return {"value": data["value"][::-1]}
@@ -102,6 +137,7 @@ async def test_actor_state_migration_may_reorder_or_convert_union_members(deploy
     wide = make_dataclass("Charge", [("amount", int), ("note", str, "")])
     kind = holder(list[wide | NewRefund], schema_version=2, upgrade_state=classmethod(upgrade_state))
     assert await get(await deploy(kind)) == [NewRefund(2, "x"), NewRefund(1, "converted")]
+    assert "has given a stored Charge the fields of Refund" in caplog.text
 
 
 @pytest.mark.parametrize("annotation", [Charge, Charge | int])
@@ -285,6 +321,109 @@ async def test_old_code_keeps_unknown_fields_of_protobuf_messages(deploy, store)
     await run(actor, lambda self: self.state.items.insert(0, old_item("d")))
     found = await run(await deploy(scripted(new)), lambda self: self.state)
     assert found == new([item("d"), item("c", "1"), item("b")], "2")
+
+
+@pytest.mark.parametrize(
+    ("make", "note"),
+    [(lambda old: type(old)("a"), ""), (lambda old: type(old)("b"), ""), (copy, "1"), (deepcopy, "1"), (replace, "1")],
+)
+async def test_unknown_fields_of_a_nested_message_pass_only_to_its_copies(deploy, make, note):
+    (new, item), (old, _) = messages(new=True), messages(new=False)
+    await put(await deploy(holder(new)), new([item("a", "1")], "2"))
+    await run(await deploy(holder(old)), lambda self: self.state.value.items.append(make(self.state.value.items.pop())))
+    found = await get(await deploy(holder(new)))
+    assert (found.items[0].extra_note, found.extra_note) == (note, "2")
+
+
+async def test_replace_changes_the_oneof_member_of_a_message_with_unknown_fields(deploy, store):
+    store.put("Box", {"format": 1, "schema": 1, "state": {"key": {"int32Key": 1, "more": 2}}})
+    actor = await deploy(scripted(AddressableReferenceProto))
+    await run(actor, lambda self: setattr(self.state, "key", replace(self.state.key, string_key="a")))
+    assert store.document("Box")["state"] == {"key": {"stringKey": "a", "more": 2}}
+
+
+def google_ledger(*, new):
+    from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format
+
+    paid = 'field {name: "paid" number: 2 type: TYPE_BOOL}' * new
+    text = f"""
+        name: "ledger.proto" syntax: "proto3"
+        message_type {{name: "Invoice" field {{name: "number" number: 1 type: TYPE_INT32}} {paid}}}
+        message_type {{
+            name: "Ledger"
+            field {{name: "invoices" number: 1 type_name: ".Invoice" label: LABEL_REPEATED}} {paid}
+            field {{name: "last_sent" number: 3 type_name: ".Invoice"}}
+            field {{name: "by_id" number: 4 type_name: ".Ledger.ByIdEntry" label: LABEL_REPEATED}}
+            nested_type {{
+                name: "ByIdEntry" options {{map_entry: true}}
+                field {{name: "key" number: 1 type: TYPE_INT32}} field {{name: "value" number: 2 type_name: ".Invoice"}}
+            }}
+        }}
+    """
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(text_format.Parse(text, descriptor_pb2.FileDescriptorProto()))
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName("Ledger"))
+
+
+@pytest.mark.slow
+async def test_unknown_fields_of_a_google_message_follow_copies_and_are_overwritten(deploy):
+    def change(self):
+        first, second = self.state.invoices
+        first.CopyFrom(type(first)(number=3))
+        self.state.invoices.append(second)
+        self.state.last_sent.CopyFrom(type(first)(number=1))
+        self.state.by_id[7].number = second.number = 4
+
+    new, old = google_ledger(new=True), google_ledger(new=False)
+    one, two, four = ({"number": number, "paid": True} for number in (1, 2, 4))
+    value = new(invoices=[one, two], last_sent=one, by_id={7: one}, paid=True)
+    await run(await deploy(scripted(new)), lambda self: setattr(self, "state", value))
+    actor = await deploy(scripted(old))
+    await run(actor, change)
+    expected = new(invoices=[{"number": 3}, four, two], last_sent={"number": 1}, by_id={7: four}, paid=True)
+    assert await run(await deploy(scripted(new)), lambda self: self.state) == expected
+    await run(await deploy(scripted(old)), lambda self: setattr(self, "state", old(last_sent={"number": 1})))
+    assert await run(await deploy(scripted(new)), lambda self: self.state) == new(last_sent={"number": 1}, paid=True)
+
+
+class Forwarding(type):
+    def __call__(cls, *positional, **named):
+        return super().__call__(*positional, **named)
+
+
+class TwiceForwarding(Forwarding):
+    def __call__(cls, *positional, **named):
+        return super().__call__(*positional, **named)
+
+
+@pytest.mark.parametrize("meta", [Forwarding, TwiceForwarding])
+async def test_copy_of_an_object_with_a_metaclass_keeps_its_unknown_fields(deploy, caplog, meta):
+    def change(self):
+        [charge] = self.state.value
+        self.state.value = [replace(charge, amount=2), copy(charge), deepcopy(charge), old(3)]
+
+    old = make_dataclass("Charge", [("amount", int)], bases=(meta("Base", (), {}),))
+    await put(await deploy(holder(list[NewCharge])), [NewCharge(1, "x")])
+    await run(await deploy(holder(list[old])), change)
+    found = await get(await deploy(holder(list[NewCharge])))
+    assert found == [NewCharge(2, "x"), NewCharge(1, "x"), NewCharge(1, "x"), NewCharge(3)]
+    assert "has replaced an object" not in caplog.text
+
+
+async def test_tracked_class_is_still_copied_deeply_with_its_cycles(deploy):
+    old = make_dataclass("Charge", [("amount", int)])
+    await put(await deploy(holder(NewCharge)), NewCharge(1, "x"))
+    charge = await get(await deploy(holder(old)))
+    charge.parts = [charge]
+    shallow, deep = copy(charge), deepcopy(charge)
+    assert (shallow.parts is charge.parts, deep.parts[0] is deep, deep is charge) == (True, True, False)
+
+
+async def test_copy_that_cannot_be_tracked_is_logged(deploy, caplog):
+    old, new = TypedDict("Row", {"a": int}), TypedDict("Row", {"a": int, "b": int})
+    await put(await deploy(holder(new)), {"a": 1, "b": 2})
+    await run(await deploy(holder(old)), lambda self: setattr(self.state, "value", {**self.state.value, "a": 3}))
+    assert caplog.text.count("has replaced an object that had the unknown field Row.b") == 1
 
 
 async def test_loading_a_stored_set_whose_items_differ_only_in_unknown_fields_fails(deploy):
