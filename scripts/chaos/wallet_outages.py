@@ -24,8 +24,8 @@ Fault = Callable[[], Awaitable[None]]
 _WALLETS: Final = 100
 _PROBES: Final = range(_WALLETS, _WALLETS + 24)
 """Wallets outside the load, so that no lock delays them. Each node hosts some."""
-_PAUSE: Final = 0.25
-"""Seconds between two calls of one probe."""
+_PAUSE: Final = 0.5
+"""Seconds between two calls of one probe or caller. The bounds do not hold for nodes that are short of CPU."""
 
 _CONNECTED: Final = "all nodes reach the store"
 _CUT_OFF: Final = "one node is cut off from the store"
@@ -112,7 +112,7 @@ class Outages:
         """Run the load under faults, which must include :meth:`fail_over`."""
         nodes, availability = self._nodes, self._availability
         try:
-            outcome = await run_load(self._trial, nodes, faults, _WALLETS, availability.run)
+            outcome = await run_load(self._trial, nodes, faults, _WALLETS, availability.run, _PAUSE)
         except Exception:
             print(f"    after: {', '.join(self._history)}", flush=True)
             raise

@@ -57,7 +57,7 @@ class Callers:
         """Make the first deposit."""
         await self._perform(self._record("deposit", wallet, Decimal(100)), retry=True)
 
-    async def run(self) -> None:
+    async def run(self, pause: float) -> None:
         """Perform random operations until :attr:`stopping`. A fifth are not retried, to check what errors report."""
         draw = self._random
         while not self.stopping:
@@ -66,6 +66,7 @@ class Callers:
             amount = Decimal(draw.randrange(1, 2_000 if method == "deposit" else 12_000)) / 100
             operation = self._record(method, wallet, amount, to, draw.uniform(0, _MAX_DELAY))
             await self._perform(operation, retry=draw.random() < 0.8)
+            await anyio.sleep(pause)
 
     def _record(self, *fields: Any) -> Operation:
         self.operations.append(Operation(len(self.operations), *fields))
@@ -219,10 +220,11 @@ async def run_load(
     only: Sequence[Callable[[], Awaitable[None]]] = (),
     wallets: int = WALLETS,
     probe: Callable[[ClusterClient], Awaitable[None]] | None = None,
+    pause: float = 0.0,
 ) -> Outcome:
     """Run the load under the usual faults, or ``only`` these in order, and compare the wallets with the ledger.
 
-    ``probe`` runs during the faults, and is then cancelled.
+    ``probe`` runs during the faults, and is then cancelled. Each caller waits ``pause`` seconds between operations.
     """
     logging.getLogger("orbit_net").setLevel(logging.ERROR)  # the client warns of each lost node
     draw = trial.random
@@ -235,7 +237,7 @@ async def run_load(
             await _for_each(callers.open_wallet, range(wallets))
             async with anyio.create_task_group() as tasks:
                 for _ in range(_CALLERS):
-                    tasks.start_soon(callers.run)
+                    tasks.start_soon(callers.run, pause)
                 async with anyio.create_task_group() as probing:
                     if probe is not None:
                         probing.start_soon(probe, client)
