@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from inspect import Parameter
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -188,7 +188,8 @@ def reentrant(function: Function) -> Function:
     return function
 
 
-class StoredAs(NamedTuple):
+@dataclass(frozen=True)
+class StoredAs:
     """The result of :func:`stored_as`: a class decorator, and the metadata of a field's annotation."""
 
     name: str
