@@ -131,7 +131,7 @@ def with_tags(value: Any, tree: Any) -> Any:
 
 def is_reshaped(value: Any) -> bool:
     """Return whether a tagged object has other fields than it was read with, so that its tag may be outdated."""
-    if not isinstance(value, TaggedDict) or INLINE in value:
+    if type(value) is not TaggedDict or INLINE in value:
         return False
     fields = getattr(value, "fields", None)
     return fields is not None and tuple(value) != fields and value.keys() != set(fields)

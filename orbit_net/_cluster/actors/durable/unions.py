@@ -132,6 +132,8 @@ class UnionConverter:
 
     def _read(self, written: Any) -> Any:
         try:
+            if visitor.get() is None:  # so there are no unknown fields, and one pass is enough
+                return self.decode(written)
             return visiting(IGNORE_UNKNOWN, self.decode, written)
         except Ambiguous:
             return _UNREADABLE
