@@ -30,14 +30,15 @@ class Cancellation:
     After ``seconds`` the ``inner`` scope is cancelled, and with it every await. ``expired()`` is called then.
     """
 
-    __slots__ = ("_delivered", "_due", "_inner", "_loop", "_task", "_timer", "_work")
+    __slots__ = ("_delivered", "_due", "_inner", "_loop", "_outer", "_task", "_timer", "_work")
 
     def __init__(
         self, running: Running, outer: CancelScope, inner: CancelScope, seconds: float, expired: Callable[[], object]
     ) -> None:
         self._task, steps = running
         self._work, steps.work = steps.work, self
-        self._inner = inner
+        self._outer, self._inner = outer, inner
+        cancelled_once.update((outer, id(self._task)))  # the tasks of its groups are cancelled too
         self._loop = self._task.get_loop()
         self._delivered = self._due = False
         self._timer = self._loop.call_later(seconds, self._expire, expired)
@@ -54,7 +55,6 @@ class Cancellation:
             self._inner.shield = True
             if self._task.cancelling() > requests:
                 self._delivered = self._due = True
-                cancelled_once.add(id(self._task))
 
     def send(self, value: Any) -> Any:
         """Resume the handler for one step."""
@@ -87,7 +87,7 @@ class Cancellation:
         """Stop, because the handler has ended."""
         self._delivered = True
         self._timer.cancel()
-        cancelled_once.discard(id(self._task))
+        cancelled_once.difference_update((self._outer, id(self._task)))
 
     def __getattr__(self, name: str) -> Any:
         """Return the coroutine's ``cr_frame``, ``cr_await`` and the like, which debuggers follow."""

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 import anyio
 import anyio.lowlevel
@@ -12,7 +11,7 @@ import anyio.lowlevel
 from orbit_net._base.aio.backend import block_of_this_task, current_backend
 from orbit_net._base.aio.closing import Caller, run_close
 from orbit_net._base.aio.lifecycle import Openable, detach_from_root, entered_twice, opened_elsewhere, root_of
-from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.aio.user_errors import reraise_fatal, task_scope
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
@@ -27,9 +26,6 @@ __all__ = [
     "Tasks",
     "entered_twice",
 ]
-
-_task_scope: Final[ContextVar[anyio.CancelScope | None]] = ContextVar("orbit_net_task", default=None)
-"""The outermost scope of the owner's task that the current task is, or descends from."""
 
 
 class Tasks(Protocol):
@@ -174,7 +170,7 @@ class TaskOwner(Openable):
         self, scope: anyio.CancelScope, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]
     ) -> None:
         detach_from_root()
-        _task_scope.set(scope)
+        task_scope.set(scope)
         try:
             with scope:
                 await task(*args)
@@ -258,7 +254,7 @@ class TaskOwner(Openable):
 
     def caller(self) -> Caller | None:
         """Return the running task of this owner that the current task is or descends from, if there is one."""
-        scope = _task_scope.get()
+        scope = task_scope.get()
         if scope not in self._tasks:
             return None
         return Caller(lambda: scope in self._tasks, anyio.get_current_task().id == id(self._tasks[scope]))

@@ -22,6 +22,7 @@ cancelled.
 from __future__ import annotations
 
 import logging
+from contextvars import ContextVar
 from inspect import isasyncgen
 from typing import TYPE_CHECKING, Final
 
@@ -34,13 +35,16 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.containment")
 
 
-cancelled_once: Final[set[int]] = set()
-"""The IDs of the asyncio tasks whose handlers were cancelled, and are shielded from that scope for their cleanup."""
+task_scope: Final[ContextVar[anyio.CancelScope | None]] = ContextVar("orbit_net_task", default=None)
+"""The outermost scope of the ``TaskOwner``'s task that the current task is, or descends from."""
+
+cancelled_once: Final[set[object]] = set()
+"""The outermost scopes and task IDs of cancelled handlers on asyncio, which are shielded for their cleanup."""
 
 
 def is_cancelled() -> bool:
     """Return whether an enclosing cancel scope is cancelled."""
-    if cancelled_once and anyio.get_current_task().id in cancelled_once:
+    if cancelled_once and (task_scope.get() in cancelled_once or anyio.get_current_task().id in cancelled_once):
         return True
     return anyio.current_effective_deadline() == float("-inf")
 

@@ -6,6 +6,7 @@ import re
 import anyio
 import pytest
 
+from orbit_net._base.aio.user_errors import is_cancelled
 from orbit_net.errors import RpcError
 from orbit_net.server import ServerSettings, current_call
 from support.echo import Echo
@@ -134,6 +135,25 @@ async def test_cleanup_of_an_awaited_task_can_await():
 
     service = Subscriber(lambda _: asyncio.gather(child(), child()))
     assert await run(service) == ["cleaned"] * 3
+
+
+async def test_task_of_a_cancelled_handler_does_not_take_its_cancellation_for_a_foreign_one():
+    seen = []
+
+    async def child():
+        try:
+            await anyio.sleep_forever()
+        finally:
+            seen.append(is_cancelled())
+
+    async def work(_):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(child)
+            with anyio.CancelScope(shield=True):
+                await anyio.sleep(1)
+
+    await run(Subscriber(work))
+    assert seen == [True]
 
 
 async def test_shielded_section_finishes_before_the_cancellation_is_delivered():
