@@ -134,6 +134,11 @@ class OrbitError(Exception):
             state |= {name: value for name in _OS_ATTRIBUTES if (value := getattr(self, name)) is not None}
         return _blank, (type(self),), state
 
+    def __setstate__(self, state: dict[str, Any] | None, /) -> None:
+        # PyPy's default only updates the instance's dict, which does not hold `args` or `errno`.
+        for name, value in (state or {}).items():
+            setattr(self, name, value)
+
     @staticmethod
     def network(message: str) -> NetworkError:
         """Create a :class:`NetworkError`, which reports a failure to reach a peer."""
