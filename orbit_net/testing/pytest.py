@@ -78,8 +78,9 @@ def server(_orbit_net_opener: Opener) -> Callable[..., Awaitable[str]]:
 def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[..., Awaitable[Any]]:
     """Provide ``await actor_cluster(*classes)``, which runs actors in memory. The test runs in virtual time.
 
-    The result has ``actor(cls, key)`` for proxies and ``await restart(downtime=0)``, which keeps only the stored state.
-    The options are ``factories``, a dict from class to factory, and ``settings``. It is closed after the test.
+    The result has ``actor(cls, key)`` for proxies and ``await restart(*classes, downtime=0)``, which keeps only the
+    stored state, and deploys ``classes`` over it if any are given. The options are ``factories``, a dict from class to
+    factory, and ``settings``. It is closed after the test.
     """
 
     async def open_cluster(*classes: type, **options: Any) -> Any:

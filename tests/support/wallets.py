@@ -21,6 +21,9 @@ from orbit_net.testing import memory_pair
 
 __all__ = ["Purse", "ScriptedStore", "Wallet", "nodes"]
 
+_SCHEMAS = "#schema/"
+"""The records that nodes read and write at their start. They are neither counted nor scripted."""
+
 
 @dataclass
 class Purse:
@@ -96,11 +99,13 @@ class ScriptedStore(MemoryStore):
 
     async def load(self, actor):
         """Count the load."""
-        self.loads += 1
+        self.loads += not actor.startswith(_SCHEMAS)
         return await super().load(actor)
 
     async def commit(self, writes):
         """Record the commit, and follow the script."""
+        if writes[0].actor.startswith(_SCHEMAS):
+            return await super().commit(writes)
         self.commits.append(writes)
         step = self.script.pop(0) if self.script else super().commit
         if isinstance(step, Exception):

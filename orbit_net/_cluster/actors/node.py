@@ -162,6 +162,8 @@ class ActorNode(Openable):
             node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
         )
         self._registry: Registry | None = None
+        self._checks_shapes = True
+        """False if the store works only once the node is listening, so that its owner makes the check."""
         self.actors._host_typed = lambda *given: self._durable().register(*given)  # noqa: SLF001 - as above
         self.actors._reentrant = self._invoker.reentrant  # noqa: SLF001 - as above
         self._unsubscribe: Callable[[], None] | None = None
@@ -275,9 +277,14 @@ class ActorNode(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Start hosting and invoking actors. Raises :class:`ConfigurationError` if the node is reopened."""
+        """Start hosting and invoking actors.
+
+        Raises :class:`ConfigurationError` if the node is reopened, or if a class would silently change stored state.
+        """
         if self._registry is not None:
             self._registry.host.check()
+            if self._checks_shapes:
+                await self._registry.host.check_shapes()
         with opening("an actor node"):
             await self._tasks.open()
             await self.actors.open()

@@ -27,6 +27,7 @@ from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, new_transport, server_settings
 from orbit_net._cluster.node.readiness import LeaderWatch, Readiness, Stage
 from orbit_net._cluster.node.removal import watch_membership
+from orbit_net._cluster.node.schemas import check_schemas, shapes_of, watch_schemas
 from orbit_net._cluster.node.shutdown import Shutdown
 from orbit_net._cluster.node.state import StoreKind, state_keys
 from orbit_net._cluster.node.state_service import StateService
@@ -45,9 +46,10 @@ from orbit_net.telemetry import Metrics
 
 if TYPE_CHECKING:
     import signal
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from orbit_net._base.aio.closing import Caller
+    from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.interceptor import Interceptor
     from orbit_net.keyspace import Keyspace
     from orbit_net.messaging import ActorNode
@@ -98,6 +100,7 @@ class OrbitNode(Openable):
         parts = new_parts(config, self.metrics, state_machine=state_machine, handlers=[LeaderWatch(leader_changed)])
         self._parts = parts
         self.actors: ActorNode = parts.actors
+        self.actors._checks_shapes = False  # noqa: SLF001 - not public
         self.transactions: TransactionNode = parts.transactions
         self.raft: RaftConsensus | None = parts.raft
         self.directory = parts.directory
@@ -273,6 +276,8 @@ class OrbitNode(Openable):
         if store.kind is StoreKind.POSTGRES or (store.kind is StoreKind.SQLITE and self._has_durable):
             try:
                 await (store.guard.check_at_start() if self._has_durable else store.database.prepare())
+                if (shapes := shapes_of(self._parts)) is not None:
+                    await shapes.check(store.database)  # they are recorded once the peers have confirmed the store
             except Unusable:
                 raise
             except StorageError as error:
@@ -285,9 +290,21 @@ class OrbitNode(Openable):
             await self._parts.homes.wait_checked()
             if self._has_durable and self._parts.store.guard is not None:
                 await self._parts.store.guard.wait_checked()
+            await self._stop_if_refused(check_schemas)
         if self.stage is Stage.STARTING:
+            self._tasks.start_soon(self._stop_if_refused, watch_schemas)
             self._readiness.enter(Stage.SERVING)
             await self.actors.announce()
+
+    async def _stop_if_refused(self, check: Callable[[NodeParts], Awaitable[None]]) -> None:
+        """Shut the node down if its classes would silently change stored state."""
+        try:
+            if self.stage in (Stage.STARTING, Stage.SERVING):
+                await check(self._parts)
+        except ConfigurationError as error:
+            _log.error("%s is shutting down because of its actor classes: %s", self.node_id, error)
+            self._failure = self._readiness.refusal = error
+            self.leave()
 
     async def _watch_raft(self, raft: RaftConsensus) -> None:
         """Shut the node down if Raft fails: only a restart can help."""
@@ -334,7 +351,8 @@ class OrbitNode(Openable):
         """Wait until the node has joined the actor directory and, if Raft is enabled, has caught up with the leader.
 
         This does not wait for a state store that is down or rejected, or for the promotion of a learner, although the
-        health service ``readiness`` does.
+        health service ``readiness`` does. Raises :class:`ConfigurationError` if the node stops because a class would
+        silently change stored state.
         """
         self._check()
         await self._readiness.wait_ready()
@@ -347,8 +365,8 @@ class OrbitNode(Openable):
     async def run(self, *, signals: Collection[signal.Signals] = STOP_SIGNALS) -> None:
         """Serve until one of ``signals`` or an operator's drain request arrives, then shut down as :meth:`drain` does.
 
-        A second signal cancels the open calls. If Raft has failed, its error is raised. Python delivers signals only to
-        the main thread, so pass ``signals=()`` on other threads.
+        A second signal cancels the open calls. If Raft has failed, or a class does not fit the stored state, that error
+        is raised. Python delivers signals only to the main thread, so pass ``signals=()`` on other threads.
         """
         self._check()
         if signals:

@@ -14,7 +14,7 @@ from orbit_net._cluster.raft.grpc_transport import CallChannels
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter
-from orbit_net.proto.orbit.node import GetReportRequest, StoreReport
+from orbit_net.proto.orbit.node import GetReportRequest, GetReportResponse, StoreReport
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
@@ -43,9 +43,14 @@ async def peer_statuses(parts: NodeParts) -> dict[NodeId, NodeStatus]:
     return await _from_peers(parts, status)
 
 
+async def peer_reports(parts: NodeParts) -> dict[NodeId, GetReportResponse]:
+    """Return the status report of each peer that responds."""
+    return await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
+
+
 async def leader_members(parts: NodeParts) -> set[str] | None:
     """Return the names of the Raft members according to the leader, or None if no peer responds as the leader."""
-    reports = await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
+    reports = await peer_reports(parts)
     leaders = [report.raft for report in reports.values() if report.raft is not None and report.raft.role == "leader"]
     return {member.node_id for member in max(leaders, key=lambda raft: raft.term).members} if leaders else None
 

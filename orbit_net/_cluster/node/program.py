@@ -14,6 +14,7 @@ import anyio
 
 from orbit_net._cluster.node.application import new_node, new_server, yielded
 from orbit_net._cluster.node.readiness import LIVENESS, Stage
+from orbit_net.errors import ConfigurationError
 from orbit_net.health import ServingStatus
 from orbit_net.server import serve_workers
 
@@ -55,7 +56,10 @@ async def serve_lifespan(config: NodeConfig, lifespan: AbstractAsyncContextManag
 
 
 async def _notify_systemd(node: OrbitNode) -> None:
-    await node.wait_ready()
+    try:
+        await node.wait_ready()
+    except ConfigurationError:  # run() raises it too, after the shutdown
+        return
     notify("READY=1", f"STATUS={node.node_id} is serving on {node.address}")
     pause = watchdog_pause()
     while node.stage is Stage.SERVING:

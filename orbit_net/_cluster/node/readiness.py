@@ -85,6 +85,8 @@ class Readiness:
         self.stage = Stage.STARTING
         self.removed: str | None = None
         """The reason to report while the node is not a member of its Raft cluster."""
+        self.refusal: OrbitError | None = None
+        """Why the node will never be ready, if it has refused to run its classes."""
         self._parts = parts
         self._registry = registry
         self._names = (OVERALL, "orbit", *services)
@@ -184,6 +186,8 @@ class Readiness:
     async def wait_ready(self) -> None:
         """Wait until the node is ready, whatever the health of its state store, and even as a learner."""
         while self._own_reasons():
+            if self.refusal is not None:
+                raise self.refusal
             await self._changed.wait()
 
     async def wait_stage(self, *stages: Stage) -> None:

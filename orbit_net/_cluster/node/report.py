@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orbit_net
 from orbit_net._cluster.node.readiness import Readiness, Stage
+from orbit_net._cluster.node.schemas import schema_warnings, shapes_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import (
@@ -61,7 +62,9 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         phase=_PHASES[readiness.stage],
         not_ready=readiness.reasons(),
         degraded=parts.homes.degraded() + ([] if guard is None else guard.health.degraded()),
-        warnings=parts.unhosted.warnings() + ([] if guard is None else guard.health.warnings()),
+        warnings=parts.unhosted.warnings()
+        + schema_warnings(parts)
+        + ([] if guard is None else guard.health.warnings()),
         store=None if guard is None or not guard.is_active else _store(guard),
         raft=None if parts.raft is None else _raft(parts.raft, readiness),
         members=_members(parts),
@@ -163,8 +166,15 @@ def _actors(parts: NodeParts, invocations: Readings) -> list[ActorReport]:
     slow: defaultdict[str, list[str]] = defaultdict(list)
     for reference, method, seconds in server.slow_turns():
         slow[reference.addressable_type].append(f"{reference}.{method} has been running for {seconds:.0f} s")
+    shapes = shapes_of(parts)
     return [
-        ActorReport(type=kind, active=active[kind], invocations=dict(outcomes[kind]), slow_turns=slow[kind][:10])
+        ActorReport(
+            type=kind,
+            active=active[kind],
+            invocations=dict(outcomes[kind]),
+            slow_turns=slow[kind][:10],
+            schema="" if shapes is None else shapes.digests.get(kind, ""),
+        )
         for kind in sorted(server.addressable_types)
     ]
 

@@ -1,8 +1,9 @@
-"""``orbit.node.StateService``: lists, shows and repairs the stored state of durable actors."""
+"""``orbit.node.StateService``: lists, shows, repairs and migrates the stored state of durable actors."""
 
 from __future__ import annotations
 
 import logging
+import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -11,16 +12,21 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.model.message import REPAIR
+from orbit_net._cluster.node.schemas import other_writers
 from orbit_net._cluster.state.ids import actor_of
 from orbit_net._cluster.state.listing import MAX_PAGE, list_actors
 from orbit_net._cluster.state.store import MAX_ID
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitError, StorageError
 from orbit_net.proto.orbit.node import (
+    CheckSchemaRequest,
+    CheckSchemaResponse,
     GetStateRequest,
     GetStateResponse,
     ListActorsRequest,
     ListActorsResponse,
     ListedActor,
+    MigrateStateRequest,
+    MigrateStateResponse,
     RepairStateRequest,
     RepairStateResponse,
 )
@@ -37,6 +43,8 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference
 
 _log: Final = logging.getLogger("orbit_net.node")
+
+_TOKEN: Final = re.compile(r"([0-9]{1,18})(f?u?):([!-~]+|[!-~]*\x7f)")
 
 
 class StateService(StateServiceBase):
@@ -114,6 +122,78 @@ class StateService(StateServiceBase):
         _log.warning(line, current_call().peer, request.id, what, outcome.version, extra={"actor": str(reference)})
         return RepairStateResponse(version=outcome.version, discarded=list(outcome.discarded))
 
+    async def check_schema(self, request: CheckSchemaRequest) -> CheckSchemaResponse:
+        """Compare a schema with the stored ones, as the start of a node does."""
+        store, name = self._store(), _type(request.type)
+        from orbit_net._cluster.actors.durable import shape_guard, shape_history  # noqa: PLC0415 - see the class
+
+        try:
+            shape = shape_history.read_entry(read_json(request.json), ()).shape
+        except ValueError as error:
+            raise GRPCError(Status.INVALID_ARGUMENT, f"the schema of {name} is invalid: {error}") from None
+        with _reading():
+            if await self._is_unused():
+                return CheckSchemaResponse()
+            try:
+                found = await shape_guard.review(store, name, shape)
+            except shape_guard.Incompatible as error:
+                return CheckSchemaResponse(errors=[str(error)])
+            if found.record is None and await shape_guard.has_actors(store, name):
+                return CheckSchemaResponse(warnings=[f"{name} has stored actors, but no node has recorded its schema"])
+        return CheckSchemaResponse(errors=found.errors(name), warnings=found.warnings(name))
+
+    async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
+        """Migrate a page of actors. The token has the epoch of the first page, and what the pages so far have found."""
+        store, name, registry = self._store(), _type(request.type), self._parts.actors._durable()  # noqa: SLF001 - not public
+        from orbit_net._cluster.actors.durable import migration, schema, shape_guard  # noqa: PLC0415 - see the class
+
+        shapes, token = registry.host.shapes, _TOKEN.fullmatch(request.page_token)
+        if request.page_token and token is None:
+            raise GRPCError(Status.INVALID_ARGUMENT, "the page token is not that of a migration")
+        if name not in shapes.shapes:
+            text = f"{self._parts.node_id} has no class with state for {name}; connect to a node that hosts the type"
+            raise GRPCError(Status.FAILED_PRECONDITION, text)
+        with _reading(), _recorded():
+            await shapes.admit_all(store)
+            history = shape_guard.history_in(await store.load(shape_guard.record_of(name)), name)
+            epoch, marks, after = (history.epoch, "", "") if token is None else (int(token[1]), token[2], token[3])
+            await self._require_one_schema(name, shapes.digests[name])
+            actor_schema = schema.ActorSchema.of(registry.classes[name])
+            page = await migration.migrate_page(store, name, actor_schema, after, self._migrate)
+            marks = "f" * ("f" in marks or bool(page.failures)) + "u" * ("u" in marks or page.has_unknown)
+            response = MigrateStateResponse(checked=page.checked, migrated=page.migrated, failures=page.failures)
+            if page.after:
+                response.next_page_token = f"{epoch}{marks}:{page.after}"
+            elif "f" in marks:
+                response.earlier_schemas = max(len(history.entries) - 1, 0)
+            else:
+                await self._require_one_schema(name, shapes.digests[name])
+                left = await migration.retire(store, name, shapes.shapes[name], epoch, has_unknown="u" in marks)
+                if left is None:
+                    text = f"a node with another class of {name} has started during the migration; run it again"
+                    raise GRPCError(Status.ABORTED, text)
+                response.earlier_schemas = left
+                await shapes.refresh(store)
+                _log.info("an operator at %s has migrated the actors of %s", current_call().peer, name)
+        return response
+
+    async def _require_one_schema(self, actor_type: str, schema: str) -> None:
+        if self._parts.directory.trouble:
+            raise GRPCError(Status.UNAVAILABLE, f"cannot migrate {actor_type}: {self._parts.directory.trouble}")
+        if others := await other_writers(self._parts, actor_type, schema):
+            text = f"cannot migrate {actor_type} until all nodes that host it run the same class: {'; '.join(others)}"
+            raise GRPCError(Status.FAILED_PRECONDITION, text)
+
+    async def _migrate(self, actor: str) -> str:
+        """Have an actor's node save it in the current schema. Returns why that failed, or nothing."""
+        from orbit_net._cluster.actors.durable.repair import Repair  # noqa: PLC0415 - see the class
+
+        try:
+            outcome = await self._send(_reference(actor), Repair("migrate"))
+        except GRPCError as error:
+            return error.message or error.status.name
+        return "" if outcome.status == Status.NOT_FOUND.name else outcome.reason
+
     def _has_mailbox(self, actor_type: str) -> bool:
         """Return whether a node may activate the actors of a type with their records."""
         actors, directory = self._parts.actors, self._parts.directory
@@ -157,3 +237,18 @@ def _reading() -> Iterator[None]:
         yield
     except StorageError as error:
         raise GRPCError(Status.UNAVAILABLE, f"failed to read the state store: {error}") from error
+
+
+@contextmanager
+def _recorded() -> Iterator[None]:
+    """Report a class that does not fit the stored schemas, or an unreadable record of them."""
+    try:
+        yield
+    except ConfigurationError as error:
+        raise GRPCError(Status.FAILED_PRECONDITION, str(error)) from error
+
+
+def _type(name: str) -> str:
+    if not name:
+        raise GRPCError(Status.INVALID_ARGUMENT, "the request has no actor type")
+    return name

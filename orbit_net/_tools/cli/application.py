@@ -54,7 +54,7 @@ COMMANDS: Final = {
     "move-leader": Command("orbit_net._tools.cli.move_leader", "transfer Raft leadership to another member"),
     "serve": Command("orbit_net._tools.cli.serve", "run a node, or the services of a module"),
     "snapshot": Command("orbit_net._tools.cli.snapshot", "save all keys of a cluster; check and restore backups"),
-    "state": Command("orbit_net._tools.cli.state", "list, show, repair and copy the state of durable actors"),
+    "state": Command("orbit_net._tools.cli.state", "list, repair, check and copy the state of durable actors"),
     "status": Command("orbit_net._tools.cli.status", "show the nodes of a cluster and their problems"),
     "top": Command("orbit_net._tools.cli.top", "monitor a cluster live"),
     "tx": Command("orbit_net._tools.cli.tx", "list a node's transactions, and resolve those in doubt"),

@@ -1,17 +1,20 @@
-"""``orbit-net state``: copy the state and reminders of durable actors between stores, or accept another store."""
+"""``orbit-net state``: copy the state of durable actors between stores, or accept another store or a changed class."""
 
 import json as json_format
+import re
 from pathlib import Path
 from typing import Annotated, Final
+from urllib.parse import unquote
 
 import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
+from orbit_net._cluster.actors.durable.shape_guard import approve
 from orbit_net._cluster.node.state import StoreKind, new_store, sqlite_file, store_kind
 from orbit_net._cluster.state.copying import copy as copy_records
 from orbit_net._cluster.state.identity import ID_FORM, accept_store
-from orbit_net._tools.cli import state_actors
+from orbit_net._tools.cli import state_actors, state_schemas
 from orbit_net._tools.cli.backup_files import ConfigFile
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
@@ -19,9 +22,12 @@ from orbit_net.node import NodeConfig
 
 _NOTICE: Final = 1.5
 """Seconds in which a running node notices that its store is being copied. It checks once per second."""
+_CHANGE: Final = re.compile("([^/]+)/([0-9a-f]{12})")
 
-app = typer.Typer(no_args_is_help=True, help="List, show, repair and copy the state of durable actors.")
+app = typer.Typer(no_args_is_help=True, help="List, show, repair, check, migrate and copy the state of durable actors.")
 state_actors.add_commands(app)
+app.command()(state_schemas.check)
+app.command()(state_schemas.migrate)
 
 
 @app.command()
@@ -59,23 +65,37 @@ async def _copy(old: NodeConfig, new: NodeConfig) -> tuple[int, tuple[str, str]]
 @app.command()
 def accept(
     identity: Annotated[
-        str, typer.Argument(metavar="IDENTITY", help="The identity of the old store, from the node's message.")
+        str, typer.Argument(metavar="IDENTITY", help="From the node's message: the old store's identity, or TYPE/CODE.")
     ],
     *,
     config: ConfigFile = None,
+    file: state_schemas.SchemaFile = None,
     json: Json = False,
 ) -> None:
-    """Let nodes use the configured store as it is, in place of the store that they have recorded.
+    """Accept what a node has refused: another state store, or a change of a class. Run it once for the whole cluster.
 
-    Nothing is copied: actors that the store lacks start empty. Run it once for the whole cluster. Running nodes follow
-    within seconds. The key space needs its nodes to run.
+    With an identity, nodes use the configured store as it is, in place of the one that they have recorded. Nothing is
+    copied: actors that the store lacks start empty. Running nodes follow within seconds.
+
+    With TYPE/CODE, nodes start with exactly the changes that the message lists, and read the stored values as they
+    are. The key space needs its nodes to run; if none starts, run them without MODULE:OBJECT.
 
     Example::
 
         orbit-net state accept 5f0c2a9e41d7b386 --config a.toml
+        orbit-net state accept Wallet/9c1f02ab77e4 --config a.toml
     """
-    if not ID_FORM.fullmatch(identity):
-        raise CommandError(f"invalid identity {identity!r}: it has 16 hexadecimal digits, and is in the node's message")
+    if (change := _CHANGE.fullmatch(identity)) is not None:
+        actor_type, code = unquote(change[1]), change[2]
+        where = _accept_change(actor_type, code, config, file)
+        fields = {"store": where, "type": actor_type, "code": code}
+        print(
+            json_format.dumps(fields) if json else printable(f"Accepted the change {code} of {actor_type} in {where}")
+        )
+        return
+    if file is not None or not ID_FORM.fullmatch(identity):
+        form = "TYPE/CODE" if file is not None else "16 hexadecimal digits or TYPE/CODE"
+        raise CommandError(f"invalid identity {identity!r}: expected {form}, as in the message of the refusal")
     name, new = anyio.run(_accept, NodeConfig.load(config), identity)
     if json:
         print(json_format.dumps({"store": name, "identity": new, "replaces": identity}))
@@ -86,3 +106,24 @@ def accept(
 async def _accept(config: NodeConfig, replaced: str) -> tuple[str, str]:
     async with new_store(config) as store:
         return store.backend.name, (await accept_store(store, replaced)).id
+
+
+def _accept_change(actor_type: str, code: str, config: Path | None, file: Path | None) -> str:
+    """Record the approval of a change, and return where."""
+    if file is not None:
+        types = state_schemas.read_file(file)
+        if actor_type not in types:
+            raise CommandError(f"{file} has no schema of {actor_type}")
+        state_schemas.write_file(file, types | {actor_type: types[actor_type].approving(code)})
+        return str(file)
+    settings = NodeConfig.load(config)
+    if store_kind(settings) is StoreKind.SQLITE and sqlite_file(settings) is None:
+        raise CommandError(f"there is nothing to accept: {settings.folder} holds no state store")
+
+    async def run() -> str:
+        async with new_store(settings) as store:
+            if not await approve(store, actor_type, code):
+                raise CommandError(f"{store.backend.name} has no schema of {actor_type}")
+            return store.backend.name
+
+    return anyio.run(run)

@@ -53,16 +53,16 @@ class ActorCluster(Openable):
         self._settings = settings or ActorSettings(idle=inf, slow_turn=inf)
         self._store = store or MemoryStore()
         self._epoch = int(time.time()) - anyio.current_time()
-        self._node = self._new_node()
+        self._node = self._new_node(classes)
 
-    def _new_node(self) -> ActorNode:
-        types = NodeCapabilities(tuple(map(name_of, self._classes)))
+    def _new_node(self, classes: Sequence[type]) -> ActorNode:
+        types = NodeCapabilities(tuple(map(name_of, classes)))
         info = NodeInfo(NodeId("test"), "127.0.0.1", 1, types)
         directory = StaticNodeResolver([info], local=info.id)
         node = ActorNode(info.id, directory, actors=self._settings, random=Random(0), store=self._store)
         host = node._durable().host  # noqa: SLF001 - internal to this package
         host.clock, host.reminders.interval = lambda: self._epoch + anyio.current_time(), _NEVER
-        for actor_class in self._classes:
+        for actor_class in classes:
             node.register(actor_class, factory=self._factories.get(actor_class))
         return node
 
@@ -83,9 +83,13 @@ class ActorCluster(Openable):
         """Iterate over the keys of the stored actors of a type; see :meth:`ActorNode.keys`."""
         return self._node.keys(actor_type, prefix=prefix)
 
-    async def restart(self, *, downtime: float = 0.0) -> None:
-        """Stop the node as in a crash, and start a new one on the same store after ``downtime`` seconds."""
+    async def restart(self, *classes: type, downtime: float = 0.0) -> None:
+        """Stop the node as in a crash, and start a new one on the same store after ``downtime`` seconds.
+
+        ``classes`` replace all earlier ones, as in a deployment. If they would silently change stored state, this
+        raises :class:`ConfigurationError`, and the cluster stays stopped until the next restart.
+        """
         await self._node.aclose()
         await anyio.sleep(downtime)
-        self._node = self._new_node()
-        await self._node.open()
+        self._node = await self._new_node(classes or self._classes).open()
+        self._classes = classes or self._classes

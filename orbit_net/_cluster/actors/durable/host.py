@@ -16,6 +16,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.durable.poller import ReminderPoller
+from orbit_net._cluster.actors.durable.shape_guard import ShapeGuard
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
 from orbit_net._cluster.actors.reference import Sender
 from orbit_net._cluster.model.message import RELEASE, DurableInvocation
@@ -40,6 +41,8 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _RELEASE_TIMEOUT: Final = 2.0
+_START_TIMEOUT: Final = 3.0
+"""Seconds for which a node that starts waits for its store."""
 
 
 Other = TypeVar("Other")
@@ -88,6 +91,7 @@ class Host:
         self.clock: Callable[[], float] = time.time
         """Returns seconds since the epoch."""
         self.durable_types: set[str] = set()
+        self.shapes = ShapeGuard()
         self.reminders = ReminderPoller(self)
         self._tasks = tasks
         self.timers = timers
@@ -112,6 +116,12 @@ class Host:
         """Raise :class:`ConfigurationError` if the node has durable types and no store."""
         if self.durable_types:
             _ = self.store
+
+    async def check_shapes(self) -> None:
+        """Raise :class:`ConfigurationError` if a class would misread stored state. A store that is down is no error."""
+        if self.shapes.pending:
+            with anyio.move_on_after(_START_TIMEOUT):
+                await self.shapes.admit_all(self.store)
 
     def start(self) -> None:
         """Start delivering reminders, if the node runs and has durable types."""

@@ -66,6 +66,8 @@ class Registry:
     ) -> tuple[ActorType, Callable[[Activation], DurableRunner]]:
         """Return the actor type of a class, and the function that creates its runners."""
         actor_type = ActorClass(actor_class, name, factory)
+        if actor_type.schema.stateful:
+            self.host.shapes.add(name, actor_type.schema)
         self.classes[name] = actor_class
         if is_durable(actor_class):
             self.host.durable_types.add(name)

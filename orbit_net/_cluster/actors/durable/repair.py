@@ -13,6 +13,7 @@ from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.document import FORMAT
 from orbit_net._cluster.actors.durable.editable import validated
 from orbit_net._cluster.actors.durable.inspection import REMINDER, STATE, read_parts, reminder_part
+from orbit_net._cluster.actors.durable.migration import converted
 from orbit_net._cluster.actors.durable.storage import MAX_STATE
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, CommitFailed, Conflict, Write
 from orbit_net.errors import OrbitError
@@ -38,7 +39,7 @@ class Repair(NamedTuple):
         if_version: The version that the record must have, or None.
     """
 
-    action: Literal["put", "delete", "cancel"]
+    action: Literal["put", "delete", "cancel", "migrate"]
     argument: str = ""
     schema: int = 0
     if_version: int | None = None
@@ -106,7 +107,7 @@ async def _prepare(
     data = write_unicode_json({"format": FORMAT, **state, **fields, **receipts}).encode()
     due = min((one.next_attempt for one in reminders.values()), default=None)
     write = Write(actor, version, stored_fence if fence is None else fence, data, due, previous_due)
-    if repair.action == "put" and (size := state_size(data)) > MAX_STATE:
+    if repair.action in ("put", "migrate") and (size := state_size(data)) > MAX_STATE:
         raise _Rejected(Status.INVALID_ARGUMENT, f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
     if len(data) > MAX_COMMIT_BYTES:
         [write] = await fitted(store, [write])
@@ -124,6 +125,8 @@ def _changed(parts: Parts, repair: Repair, schema: ActorSchema | None, actor: st
     elif repair.action == "delete":
         state, reminders = {"schema": state.get("schema", 1), "state": None}, {}
         removed = {STATE, *(part for part in unreadable if part.startswith(REMINDER))}
+    elif repair.action == "migrate":
+        state, removed = _migrated(parts, schema), set()
     else:
         name, removed = repair.argument, {reminder_part(repair.argument)}
         if others := [part for part in unreadable if part not in removed]:
@@ -135,6 +138,16 @@ def _changed(parts: Parts, repair: Repair, schema: ActorSchema | None, actor: st
         reminders = {other: one for other, one in reminders.items() if other != name}
     lost = {part: cause for part, cause in unreadable.items() if part not in removed}
     return parts._replace(state=state, reminders=reminders, unreadable=lost)
+
+
+def _migrated(parts: Parts, schema: ActorSchema | None) -> dict[str, Any]:
+    """Return the fields of a record for its state in the current schema."""
+    if schema is None or not schema.stateful:
+        raise _Rejected(Status.FAILED_PRECONDITION, "its node has no class with state for it")
+    try:
+        return converted(parts, schema)[0] or parts.state
+    except Mismatch as error:
+        raise _Rejected(Status.FAILED_PRECONDITION, str(error)) from None
 
 
 def _new_state(repair: Repair, schema: ActorSchema | None, stored: Any, actor: str) -> dict[str, Any]:

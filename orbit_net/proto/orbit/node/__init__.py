@@ -16,6 +16,8 @@ __all__ = [
     "ActorRecords",
     "ActorReport",
     "BackupRequest",
+    "CheckSchemaRequest",
+    "CheckSchemaResponse",
     "DrainRequest",
     "DrainResponse",
     "GetHomesRequest",
@@ -35,6 +37,8 @@ __all__ = [
     "ListedActor",
     "MemberReport",
     "MethodReport",
+    "MigrateStateRequest",
+    "MigrateStateResponse",
     "NewState",
     "NodePhase",
     "OpenTransactionReport",
@@ -125,6 +129,9 @@ class ActorReport(_pb.Message, name="orbit.node.ActorReport", pool=default_messa
     slow_turns: "list[str]" = _pb.field(4, "string", repeated=True)
     """The methods that have been running for longer than `actors.slow_turn`: the ten oldest, as text."""
 
+    schema: "str" = _pb.field(5, "string")
+    """A digest of the schema in which the node saves them; empty if they have no state."""
+
 
 @dataclass(eq=False, repr=False)
 class BackupRequest(_pb.Message, name="orbit.node.BackupRequest", pool=default_message_pool):
@@ -132,6 +139,28 @@ class BackupRequest(_pb.Message, name="orbit.node.BackupRequest", pool=default_m
 
     actors: "bool" = _pb.field(1, "bool")
     """In the first request: also send the records of durable actors, unless the key space has them. One node is asked."""
+
+
+@dataclass(eq=False, repr=False)
+class CheckSchemaRequest(_pb.Message, name="orbit.node.CheckSchemaRequest", pool=default_message_pool):
+    """The schema of a class that is about to be deployed."""
+
+    type: "str" = _pb.field(1, "string")
+    """The actor type."""
+
+    json: "str" = _pb.field(2, "string")
+    """The schema, like `current` in a schema file."""
+
+
+@dataclass(eq=False, repr=False)
+class CheckSchemaResponse(_pb.Message, name="orbit.node.CheckSchemaResponse", pool=default_message_pool):
+    """The messages that a node with the class would give at its start."""
+
+    errors: "list[str]" = _pb.field(1, "string", repeated=True)
+    """Why it would not start; empty if it would."""
+
+    warnings: "list[str]" = _pb.field(2, "string", repeated=True)
+    """Its warnings."""
 
 
 @dataclass(eq=False, repr=False)
@@ -419,6 +448,37 @@ class MethodReport(_pb.Message, name="orbit.node.MethodReport", pool=default_mes
 
     latency: "LatencyReport | None" = _pb.field(3, "message", optional=True)
     """How long they took."""
+
+
+@dataclass(eq=False, repr=False)
+class MigrateStateRequest(_pb.Message, name="orbit.node.MigrateStateRequest", pool=default_message_pool):
+    """Selects the next actors of a migration."""
+
+    type: "str" = _pb.field(1, "string")
+    """The actor type, which the node must host."""
+
+    page_token: "str" = _pb.field(2, "string")
+    """Empty, or the `next_page_token` of the previous response."""
+
+
+@dataclass(eq=False, repr=False)
+class MigrateStateResponse(_pb.Message, name="orbit.node.MigrateStateResponse", pool=default_message_pool):
+    """The outcome for a page of actors."""
+
+    checked: "int" = _pb.field(1, "uint32")
+    """The actors that were read."""
+
+    migrated: "int" = _pb.field(2, "uint32")
+    """Those that were rewritten."""
+
+    failures: "list[str]" = _pb.field(3, "string", repeated=True)
+    """A message for each that could not be."""
+
+    next_page_token: "str" = _pb.field(4, "string")
+    """Empty after the last page."""
+
+    earlier_schemas: "int" = _pb.field(5, "uint32")
+    """After the last page, the number of other schemas that the store still records."""
 
 
 @dataclass(eq=False, repr=False)

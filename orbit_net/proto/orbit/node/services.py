@@ -16,6 +16,8 @@ from orbit_net.server import ServerStream, Service
 from . import (
     AcceptLossRequest,
     BackupRequest,
+    CheckSchemaRequest,
+    CheckSchemaResponse,
     DrainRequest,
     DrainResponse,
     GetHomesRequest,
@@ -30,6 +32,8 @@ from . import (
     ListActorsResponse,
     ListTransactionsRequest,
     ListTransactionsResponse,
+    MigrateStateRequest,
+    MigrateStateResponse,
     RepairStateRequest,
     RepairStateResponse,
     ResolveTransactionRequest,
@@ -302,6 +306,32 @@ class StateServiceStub(Stub):
             **options,
         )
 
+    def check_schema(
+        self, request: CheckSchemaRequest, **options: Unpack[CallOptions]
+    ) -> UnaryCall[CheckSchemaResponse]:
+        """Compares a schema with those in which actors may be stored, and changes nothing."""
+        return self._unary_unary(
+            "/orbit.node.StateService/CheckSchema",
+            request,
+            CheckSchemaResponse,
+            request_type=CheckSchemaRequest,
+            **options,
+        )
+
+    def migrate_state(
+        self, request: MigrateStateRequest, **options: Unpack[CallOptions]
+    ) -> UnaryCall[MigrateStateResponse]:
+        """Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.
+        FAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.
+        """
+        return self._unary_unary(
+            "/orbit.node.StateService/MigrateState",
+            request,
+            MigrateStateResponse,
+            request_type=MigrateStateRequest,
+            **options,
+        )
+
 
 class StateServiceBase(Service):
     """Every method needs an operator's rights. UNAVAILABLE means that the store or the actor's node failed."""
@@ -318,6 +348,16 @@ class StateServiceBase(Service):
         """Changes an actor's record through its mailbox. ABORTED if `if_version` does not hold."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/RepairState is not implemented")
 
+    async def check_schema(self, request: CheckSchemaRequest) -> CheckSchemaResponse:
+        """Compares a schema with those in which actors may be stored, and changes nothing."""
+        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/CheckSchema is not implemented")
+
+    async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
+        """Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.
+        FAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.
+        """
+        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/MigrateState is not implemented")
+
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handler of each route."""
         return {
@@ -329,6 +369,15 @@ class StateServiceBase(Service):
             ),
             "/orbit.node.StateService/RepairState": Handler(
                 self._unary_unary(self.repair_state), Cardinality.UNARY_UNARY, RepairStateRequest, RepairStateResponse
+            ),
+            "/orbit.node.StateService/CheckSchema": Handler(
+                self._unary_unary(self.check_schema), Cardinality.UNARY_UNARY, CheckSchemaRequest, CheckSchemaResponse
+            ),
+            "/orbit.node.StateService/MigrateState": Handler(
+                self._unary_unary(self.migrate_state),
+                Cardinality.UNARY_UNARY,
+                MigrateStateRequest,
+                MigrateStateResponse,
             ),
         }
 

@@ -63,29 +63,30 @@ FILES: tuple[bytes, ...] = (
     b"\x0b2\x19.orbit.node.LatencyReportR\x07latency\x1a8\x0a\x0aCallsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03k"
     b"ey\x12\x14\x0a\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"Q\x0a\x0dLatencyReport\x12\x16\x0a\x06bounds\x18"
     b"\x01 \x03(\x01R\x06bounds\x12\x16\x0a\x06counts\x18\x02 \x03(\x04R\x06counts\x12\x10\x0a\x03sum\x18\x03 \x01("
-    b"\x01R\x03sum\"\xe4\x01\x0a\x0bActorReport\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06active"
+    b"\x01R\x03sum\"\xfc\x01\x0a\x0bActorReport\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06active"
     b"\x18\x02 \x01(\x04R\x06active\x12J\x0a\x0binvocations\x18\x03 \x03(\x0b2(.orbit.node.ActorReport.InvocationsEntr"
-    b"yR\x0binvocations\x12\x1d\x0a\x0aslow_turns\x18\x04 \x03(\x09R\x09slowTurns\x1a>\x0a\x10InvocationsEntry\x12\x10"
-    b"\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xb0\x01\x0a"
-    b"\x11TransactionReport\x12 \x0a\x0bcoordinated\x18\x01 \x01(\x04R\x0bcoordinated\x12\x1c\x0a\x09committed\x18\x02"
-    b" \x01(\x04R\x09committed\x12\x18\x0a\x07aborted\x18\x03 \x01(\x04R\x07aborted\x12\x19\x0a\x08in_doubt\x18\x04 "
-    b"\x01(\x04R\x07inDoubt\x12&\x0a\x0foldest_in_doubt\x18\x05 \x01(\x01R\x0doldestInDoubt\"g\x0a\x17ListTransactions"
-    b"Request\x12\x19\x0a\x08in_doubt\x18\x01 \x01(\x08R\x07inDoubt\x12\x14\x0a\x05limit\x18\x02 \x01(\x0dR\x05limit"
-    b"\x12\x1b\x0a\x09id_prefix\x18\x03 \x01(\x09R\x08idPrefix\"u\x0a\x18ListTransactionsResponse\x12E\x0a\x0ctransact"
-    b"ions\x18\x01 \x03(\x0b2!.orbit.node.OpenTransactionReportR\x0ctransactions\x12\x12\x0a\x04more\x18\x02 \x01(\x08"
-    b"R\x04more\"\xd3\x01\x0a\x15OpenTransactionReport\x12%\x0a\x0etransaction_id\x18\x01 \x01(\x09R\x0dtransactionId"
-    b"\x12 \x0a\x0bcoordinator\x18\x02 \x01(\x09R\x0bcoordinator\x12\x12\x0a\x04role\x18\x03 \x01(\x09R\x04role\x12"
-    b"\x14\x0a\x05phase\x18\x04 \x01(\x09R\x05phase\x12\x10\x0a\x03age\x18\x05 \x01(\x01R\x03age\x12\x16\x0a\x06actors"
-    b"\x18\x06 \x03(\x09R\x06actors\x12\x1d\x0a\x0acreated_at\x18\x07 \x01(\x03R\x09createdAt\"Z\x0a\x19ResolveTransac"
-    b"tionRequest\x12%\x0a\x0etransaction_id\x18\x01 \x01(\x09R\x0dtransactionId\x12\x16\x0a\x06commit\x18\x02 \x01("
-    b"\x08R\x06commit\"4\x0a\x1aResolveTransactionResponse\x12\x16\x0a\x06actors\x18\x01 \x03(\x09R\x06actors\"\x0e"
-    b"\x0a\x0cDrainRequest\"+\x0a\x0dDrainResponse\x12\x1a\x0a\x08warnings\x18\x01 \x03(\x09R\x08warnings*q\x0a\x09Nod"
-    b"ePhase\x12\x1a\x0a\x16NODE_PHASE_UNSPECIFIED\x10\x00\x12\x17\x0a\x13NODE_PHASE_STARTING\x10\x01\x12\x16\x0a\x12N"
-    b"ODE_PHASE_SERVING\x10\x02\x12\x17\x0a\x13NODE_PHASE_DRAINING\x10\x032\xdd\x02\x0a\x0fOperatorService\x12H\x0a"
-    b"\x09GetReport\x12\x1c.orbit.node.GetReportRequest\x1a\x1d.orbit.node.GetReportResponse\x12]\x0a\x10ListTransacti"
-    b"ons\x12#.orbit.node.ListTransactionsRequest\x1a$.orbit.node.ListTransactionsResponse\x12c\x0a\x12ResolveTransact"
-    b"ion\x12%.orbit.node.ResolveTransactionRequest\x1a&.orbit.node.ResolveTransactionResponse\x12<\x0a\x05Drain\x12"
-    b"\x18.orbit.node.DrainRequest\x1a\x19.orbit.node.DrainResponseb\x06proto3",
+    b"yR\x0binvocations\x12\x1d\x0a\x0aslow_turns\x18\x04 \x03(\x09R\x09slowTurns\x12\x16\x0a\x06schema\x18\x05 \x01("
+    b"\x09R\x06schema\x1a>\x0a\x10InvocationsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value"
+    b"\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xb0\x01\x0a\x11TransactionReport\x12 \x0a\x0bcoordinated\x18\x01 \x01("
+    b"\x04R\x0bcoordinated\x12\x1c\x0a\x09committed\x18\x02 \x01(\x04R\x09committed\x12\x18\x0a\x07aborted\x18\x03 "
+    b"\x01(\x04R\x07aborted\x12\x19\x0a\x08in_doubt\x18\x04 \x01(\x04R\x07inDoubt\x12&\x0a\x0foldest_in_doubt\x18\x05 "
+    b"\x01(\x01R\x0doldestInDoubt\"g\x0a\x17ListTransactionsRequest\x12\x19\x0a\x08in_doubt\x18\x01 \x01(\x08R\x07inDo"
+    b"ubt\x12\x14\x0a\x05limit\x18\x02 \x01(\x0dR\x05limit\x12\x1b\x0a\x09id_prefix\x18\x03 \x01(\x09R\x08idPrefix\"u"
+    b"\x0a\x18ListTransactionsResponse\x12E\x0a\x0ctransactions\x18\x01 \x03(\x0b2!.orbit.node.OpenTransactionReportR"
+    b"\x0ctransactions\x12\x12\x0a\x04more\x18\x02 \x01(\x08R\x04more\"\xd3\x01\x0a\x15OpenTransactionReport\x12%\x0a"
+    b"\x0etransaction_id\x18\x01 \x01(\x09R\x0dtransactionId\x12 \x0a\x0bcoordinator\x18\x02 \x01(\x09R\x0bcoordinator"
+    b"\x12\x12\x0a\x04role\x18\x03 \x01(\x09R\x04role\x12\x14\x0a\x05phase\x18\x04 \x01(\x09R\x05phase\x12\x10\x0a\x03"
+    b"age\x18\x05 \x01(\x01R\x03age\x12\x16\x0a\x06actors\x18\x06 \x03(\x09R\x06actors\x12\x1d\x0a\x0acreated_at\x18"
+    b"\x07 \x01(\x03R\x09createdAt\"Z\x0a\x19ResolveTransactionRequest\x12%\x0a\x0etransaction_id\x18\x01 \x01(\x09R"
+    b"\x0dtransactionId\x12\x16\x0a\x06commit\x18\x02 \x01(\x08R\x06commit\"4\x0a\x1aResolveTransactionResponse\x12"
+    b"\x16\x0a\x06actors\x18\x01 \x03(\x09R\x06actors\"\x0e\x0a\x0cDrainRequest\"+\x0a\x0dDrainResponse\x12\x1a\x0a"
+    b"\x08warnings\x18\x01 \x03(\x09R\x08warnings*q\x0a\x09NodePhase\x12\x1a\x0a\x16NODE_PHASE_UNSPECIFIED\x10\x00\x12"
+    b"\x17\x0a\x13NODE_PHASE_STARTING\x10\x01\x12\x16\x0a\x12NODE_PHASE_SERVING\x10\x02\x12\x17\x0a\x13NODE_PHASE_DRAI"
+    b"NING\x10\x032\xdd\x02\x0a\x0fOperatorService\x12H\x0a\x09GetReport\x12\x1c.orbit.node.GetReportRequest\x1a\x1d.o"
+    b"rbit.node.GetReportResponse\x12]\x0a\x10ListTransactions\x12#.orbit.node.ListTransactionsRequest\x1a$.orbit.node"
+    b".ListTransactionsResponse\x12c\x0a\x12ResolveTransaction\x12%.orbit.node.ResolveTransactionRequest\x1a&.orbit.no"
+    b"de.ResolveTransactionResponse\x12<\x0a\x05Drain\x12\x18.orbit.node.DrainRequest\x1a\x19.orbit.node.DrainResponse"
+    b"b\x06proto3",
     # orbit/node/state.proto
     b"\x0a\x16orbit/node/state.proto\x12\x0aorbit.node\"{\x0a\x11ListActorsRequest\x12\x12\x0a\x04type\x18\x01 \x01("
     b"\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x1b\x0a\x09page_size\x18\x03 \x01(\x0dR\x08"
@@ -100,10 +101,19 @@ FILES: tuple[bytes, ...] = (
     b"\x03put\x12\x18\x0a\x06delete\x18\x04 \x01(\x08H\x00R\x06delete\x12)\x0a\x0fcancel_reminder\x18\x05 \x01(\x09H"
     b"\x00R\x0ecancelReminderB\x08\x0a\x06changeB\x0d\x0a\x0b_if_version\"6\x0a\x08NewState\x12\x12\x0a\x04json\x18"
     b"\x01 \x01(\x09R\x04json\x12\x16\x0a\x06schema\x18\x02 \x01(\x0dR\x06schema\"M\x0a\x13RepairStateResponse\x12\x18"
-    b"\x0a\x07version\x18\x01 \x01(\x03R\x07version\x12\x1c\x0a\x09discarded\x18\x02 \x03(\x09R\x09discarded2\xf2\x01"
-    b"\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsRe"
-    b"sponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bR"
-    b"epairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponseb\x06proto3",
+    b"\x0a\x07version\x18\x01 \x01(\x03R\x07version\x12\x1c\x0a\x09discarded\x18\x02 \x03(\x09R\x09discarded\"<\x0a"
+    b"\x12CheckSchemaRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x12\x0a\x04json\x18\x02 \x01(\x09R\x04"
+    b"json\"I\x0a\x13CheckSchemaResponse\x12\x16\x0a\x06errors\x18\x01 \x03(\x09R\x06errors\x12\x1a\x0a\x08warnings"
+    b"\x18\x02 \x03(\x09R\x08warnings\"H\x0a\x13MigrateStateRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12"
+    b"\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\"\xb9\x01\x0a\x14MigrateStateResponse\x12\x18\x0a\x07chec"
+    b"ked\x18\x01 \x01(\x0dR\x07checked\x12\x1a\x0a\x08migrated\x18\x02 \x01(\x0dR\x08migrated\x12\x1a\x0a\x08failures"
+    b"\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_token\x18\x04 \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearl"
+    b"ier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas2\x95\x03\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orb"
+    b"it.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetState"
+    b"Request\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a"
+    b"\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit."
+    b"node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.Migrate"
+    b"StateResponseb\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -220,6 +230,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.ActorReport.active': 'How many live on the node now.',
     'orbit.node.ActorReport.invocations': 'Invocations that have ended, by their outcome.',
     'orbit.node.ActorReport.slow_turns': 'The methods that have been running for longer than `actors.slow_turn`: the ten oldest, as text.',
+    'orbit.node.ActorReport.schema': 'A digest of the schema in which the node saves them; empty if they have no state.',
     'orbit.node.TransactionReport': 'The part of a node in transactions.',
     'orbit.node.TransactionReport.coordinated': 'Those that it coordinates and that have not ended.',
     'orbit.node.TransactionReport.committed': 'Those that it has coordinated and that were committed.',
@@ -285,8 +296,25 @@ COMMENTS: dict[str, str] = {
     'orbit.node.RepairStateResponse': 'The outcome of a repair.',
     'orbit.node.RepairStateResponse.version': "The record's new version.",
     'orbit.node.RepairStateResponse.discarded': 'The parts of the old record that should have been kept, but were unreadable.',
+    'orbit.node.CheckSchemaRequest': 'The schema of a class that is about to be deployed.',
+    'orbit.node.CheckSchemaRequest.type': 'The actor type.',
+    'orbit.node.CheckSchemaRequest.json': 'The schema, like `current` in a schema file.',
+    'orbit.node.CheckSchemaResponse': 'The messages that a node with the class would give at its start.',
+    'orbit.node.CheckSchemaResponse.errors': 'Why it would not start; empty if it would.',
+    'orbit.node.CheckSchemaResponse.warnings': 'Its warnings.',
+    'orbit.node.MigrateStateRequest': 'Selects the next actors of a migration.',
+    'orbit.node.MigrateStateRequest.type': 'The actor type, which the node must host.',
+    'orbit.node.MigrateStateRequest.page_token': 'Empty, or the `next_page_token` of the previous response.',
+    'orbit.node.MigrateStateResponse': 'The outcome for a page of actors.',
+    'orbit.node.MigrateStateResponse.checked': 'The actors that were read.',
+    'orbit.node.MigrateStateResponse.migrated': 'Those that were rewritten.',
+    'orbit.node.MigrateStateResponse.failures': 'A message for each that could not be.',
+    'orbit.node.MigrateStateResponse.next_page_token': 'Empty after the last page.',
+    'orbit.node.MigrateStateResponse.earlier_schemas': 'After the last page, the number of other schemas that the store still records.',
     'orbit.node.StateService': "Every method needs an operator's rights. UNAVAILABLE means that the store or the actor's node failed.",
     'orbit.node.StateService.ListActors': 'Lists the actors that have state or reminders, in the order of their IDs.',
     'orbit.node.StateService.GetState': "Returns an actor's record as it is stored, without activating the actor. NOT_FOUND if there is none.",
     'orbit.node.StateService.RepairState': "Changes an actor's record through its mailbox. ABORTED if `if_version` does not hold.",
+    'orbit.node.StateService.CheckSchema': 'Compares a schema with those in which actors may be stored, and changes nothing.',
+    'orbit.node.StateService.MigrateState': 'Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.\nFAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.',
 }

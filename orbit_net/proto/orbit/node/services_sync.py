@@ -13,6 +13,8 @@ from orbit_net.sync import ClientStream, ResponseStream, Stub
 from . import (
     AcceptLossRequest,
     BackupRequest,
+    CheckSchemaRequest,
+    CheckSchemaResponse,
     DrainRequest,
     DrainResponse,
     GetHomesRequest,
@@ -27,6 +29,8 @@ from . import (
     ListActorsResponse,
     ListTransactionsRequest,
     ListTransactionsResponse,
+    MigrateStateRequest,
+    MigrateStateResponse,
     RepairStateRequest,
     RepairStateResponse,
     ResolveTransactionRequest,
@@ -158,5 +162,27 @@ class StateServiceStub(Stub):
             request,
             RepairStateResponse,
             request_type=RepairStateRequest,
+            **options,
+        )
+
+    def check_schema(self, request: CheckSchemaRequest, **options: Unpack[CallOptions]) -> CheckSchemaResponse:
+        """Compares a schema with those in which actors may be stored, and changes nothing."""
+        return self._unary_unary(
+            "/orbit.node.StateService/CheckSchema",
+            request,
+            CheckSchemaResponse,
+            request_type=CheckSchemaRequest,
+            **options,
+        )
+
+    def migrate_state(self, request: MigrateStateRequest, **options: Unpack[CallOptions]) -> MigrateStateResponse:
+        """Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.
+        FAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.
+        """
+        return self._unary_unary(
+            "/orbit.node.StateService/MigrateState",
+            request,
+            MigrateStateResponse,
+            request_type=MigrateStateRequest,
             **options,
         )

@@ -165,7 +165,7 @@ async def history(seed, *, reloading):
                     result = await run(actor, step(version, random.random(), kept))
                 except InvocationFailed as error:
                     result = error.reason
-                documents = {name: store.document(name) for name in store.records}
+                documents = {name: store.document(name) for name in store.records if not name.startswith("#")}
                 found.append((result, {name: (one["state"], one.get("tags")) for name, one in documents.items()}))
                 if reloading:
                     await cluster.restart()

@@ -1,0 +1,77 @@
+"""The schema file: the shapes of an application's types, as text for version control. No I/O.
+
+The current shape of a type has one line for each field, so a diff shows what has changed. Each earlier shape, which is
+kept only if the current one has lost or changed something of it, takes one line.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._cluster.actors.durable.shape_history import FORMAT, Entry, History, read_entry
+from orbit_net._cluster.actors.durable.shapes import digest
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._cluster.actors.durable.shapes import ActorShape
+
+
+def read_schemas(data: bytes) -> dict[str, History]:
+    """Parse a file in UTF-8, UTF-16 or UTF-32, with a BOM or none. Raises :class:`ValueError`."""
+    try:
+        stored = json.loads(data, object_pairs_hook=_object)
+    except UnicodeError:
+        raise ValueError("it is neither UTF-8 nor UTF-16; save it as UTF-8") from None
+    except (json.JSONDecodeError, RecursionError) as error:
+        raise ValueError(f"it is not valid JSON: {error}") from None
+    try:
+        if stored["format"] != FORMAT:
+            raise ValueError(f"it has format {stored['format']!r:.20}, and this release reads only {FORMAT}")
+        return {name: _history(one) for name, one in stored["types"].items()}
+    except (TypeError, KeyError, AttributeError):
+        raise ValueError("it is not a schema file, as 'state check --write' creates it") from None
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(fields := dict(pairs)) != len(pairs):  # as after a merge
+        names = [name for name, _ in pairs]
+        raise ValueError(f"an object has the field {next(one for one in names if names.count(one) > 1)!r} twice")
+    return fields
+
+
+def _history(stored: Mapping[str, Any]) -> History:
+    current = read_entry(stored["current"], ())
+    earlier = (read_entry(one["shape"], one["accepted"]) for one in stored.get("earlier", ()))
+    return History((*earlier, current), digest(current.shape), approved=tuple(stored.get("approved", ())))
+
+
+def with_current(history: History, shape: ActorShape) -> History:
+    """Return the history of a file with a new current shape."""
+    entries = (*(one for one in history.entries if one.shape != shape), Entry(shape))
+    return History(entries, digest(shape)).without_redundant()
+
+
+def write_schemas(types: Mapping[str, History]) -> str:
+    """Return the text of a file. Equal histories give equal text."""
+    stored: dict[str, Any] = {}
+    for name, history in types.items():
+        *earlier, current = history.entries
+        others = {"earlier": [one._asdict() for one in earlier], "approved": list(history.approved)}
+        stored[name] = {"current": current.shape} | {key: one for key, one in others.items() if one}
+    return _text({"format": FORMAT, "types": stored}, ()) + "\n"
+
+
+def _text(value: Any, path: tuple[str, ...]) -> str:
+    """Return JSON with a line for each field, parameter, enum member and earlier shape."""
+    part = path[2:]  # below "types" and the name of a type
+    is_leaf = part[:2] == ("current", "state") or len(part) == (5 if part[:2] == ("current", "classes") else 4)
+    if is_leaf or (part[:1] == ("earlier",) and len(part) > 1) or not value or not isinstance(value, (dict, list)):
+        return json.dumps(value, sort_keys=True)
+    if isinstance(value, dict):
+        lines, ends = [f"{json.dumps(name)}: {_text(value[name], (*path, name))}" for name in sorted(value)], "{}"
+    else:
+        lines, ends = [_text(one, (*path, "")) for one in value], "[]"
+    indent = "\n" + "  " * len(path)
+    return f"{ends[0]}{indent}  {f',{indent}  '.join(lines)}{indent}{ends[1]}"

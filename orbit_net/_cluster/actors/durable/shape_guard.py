@@ -1,0 +1,302 @@
+"""Keeps a node from running classes that would misread the stored state, and records their shapes in the store.
+
+A type is *admitted* once its shape is in its record ``#schema/Type``, and no actor of the type is loaded before that.
+The record changes only by compare-and-swap, so of two nodes that start together, one is compared with the other.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import anyio
+
+from orbit_net._base.aio.gather import gather
+from orbit_net._cluster.actors.durable.clock_mark import BEYOND
+from orbit_net._cluster.actors.durable.inspection import read_parts
+from orbit_net._cluster.actors.durable.shape_history import History, code_of, decode_history, errors_in, text_of
+from orbit_net._cluster.actors.durable.shapes import digest, shape_of
+from orbit_net._cluster.actors.failure import refusal
+from orbit_net._cluster.state.ids import id_of
+from orbit_net._cluster.state.listing import list_actors
+from orbit_net._cluster.state.store import MAX_ID, Conflict, Write
+from orbit_net.errors import ConfigurationError, OrbitError, StorageError
+from orbit_net.model import AddressableReference, Failure, NoKey
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.host import Host
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
+    from orbit_net._cluster.actors.durable.shape_rules import Finding
+    from orbit_net._cluster.actors.durable.shapes import ActorShape
+    from orbit_net._cluster.state.store import Due, Record, StateStore
+    from orbit_net.model import InvocationFailure
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+_ATTEMPTS: Final = 16
+_PAGE: Final = 128
+_MAX_PAGES: Final = 80
+"""Pages of the reminder index that are read to learn which methods have reminders. Beyond that, any may have."""
+_MAX_SHOWN: Final = 20
+_CONFIG: Final = "--config FILE"
+
+
+class Incompatible(ConfigurationError):
+    """A class would silently change or hide stored values."""
+
+
+def _prefix(actor_type: str) -> str:
+    return id_of(AddressableReference(actor_type, NoKey()))
+
+
+def record_of(actor_type: str) -> str:
+    """Return the ID of a type's record."""
+    return f"#schema/{_prefix(actor_type)}"[:MAX_ID]
+
+
+def _how_to_accept(actor_type: str, code: str, option: str = _CONFIG) -> str:
+    return f"orbit-net state accept {_prefix(actor_type)}/{code} {option}"
+
+
+def _code_of_damaged(record: Record) -> str:
+    return digest(record.data.hex())
+
+
+def history_in(record: Record | None, actor_type: str) -> History:
+    """Return the history in a type's record. Raises :class:`Incompatible` if that is unreadable."""
+    try:
+        return History() if record is None else decode_history(record.data)
+    except ValueError as error:
+        assert record is not None
+        raise Incompatible(
+            f"cannot check {actor_type} against its stored schemas in the record {record.actor}: {error}. "
+            f"To discard them, run: {_how_to_accept(actor_type, _code_of_damaged(record))}"
+        ) from None
+
+
+async def save(store: StateStore, actor_type: str, record: Record | None, history: History) -> bool:
+    """Replace a type's record. Returns False if it has changed since it was read."""
+    history, lost = history.fitted()
+    version, data = 0 if record is None else record.version, history.encode()
+    try:
+        if record is None or record.data != data:
+            await store.commit([Write(record_of(actor_type), version, 0, data)])
+    except Conflict:
+        return False
+    if lost:
+        text = "the schemas of %s exceed their record, so the oldest %d are no longer checked; migrate its actors"
+        _log.warning(text, actor_type, lost)
+    return True
+
+
+def _contended(actor_type: str) -> StorageError:
+    return StorageError(f"failed to update the stored schemas of {actor_type}: other nodes keep changing them")
+
+
+async def approve(store: StateStore, actor_type: str, code: str) -> bool:
+    """Accept the change with this code. Returns False if the store has no schemas of the type."""
+    for _ in range(_ATTEMPTS):
+        if (record := await store.load(record_of(actor_type))) is None:
+            return False
+        is_damaged = code == _code_of_damaged(record)
+        history = History() if is_damaged else history_in(record, actor_type).approving(code)
+        if await save(store, actor_type, record, history):
+            return True
+    raise _contended(actor_type)
+
+
+async def has_actors(store: StateStore, actor_type: str) -> bool:
+    """Return whether any actor of a type has state or reminders."""
+    found, after = await list_actors(store, actor_type, "", "", 2)
+    while after and not found:
+        found, after = await list_actors(store, actor_type, "", after, _PAGE)
+    return bool(found)
+
+
+async def reminder_methods(store: StateStore, actor_type: str) -> set[str] | None:
+    """Return the methods that the stored reminders of a type call, or None if there are too many to read."""
+    methods, prefix = set[str](), _prefix(actor_type)
+    after: Due | None = None
+
+    async def read(actor: str) -> None:
+        methods.update(one.method for one in (await read_parts(store, await store.load(actor))).reminders.values())
+
+    for _ in range(_MAX_PAGES):
+        page = await store.due(BEYOND - 1, after=after, limit=_PAGE)
+        if actors := [(one.actor,) for one in page if one.actor.partition("/")[0] == prefix]:
+            await gather(read, actors)
+        if len(page) < _PAGE:
+            return methods
+        after = page[-1]
+    return None
+
+
+class Review(NamedTuple):
+    """The result of a check.
+
+    Attributes:
+        record: The type's record, as it was read.
+        history: The history to which the shape may be added, unless there are errors.
+        findings: The errors and warnings that concern stored values.
+    """
+
+    record: Record | None
+    history: History
+    findings: list[Finding]
+
+    def after_approval(self, shape: ActorShape) -> Review:
+        """Return the review without its errors, if an operator has accepted exactly those."""
+        errors = errors_in(self.findings)
+        if not errors or code_of(errors) not in self.history.approved:
+            return self
+        warnings = [one for one in self.findings if one not in errors]
+        return Review(self.record, self.history.accepting(shape, errors), warnings)
+
+    def errors(self, actor_type: str, option: str = _CONFIG) -> list[str]:
+        """Return the messages of its errors, and the command that accepts them with ``option``."""
+        errors = errors_in(self.findings)
+        lines = [text_of(actor_type, one) for one in errors[:_MAX_SHOWN]]
+        if len(errors) > _MAX_SHOWN:
+            lines.append(f"{actor_type} has {len(errors) - _MAX_SHOWN} more such changes")
+        if errors:
+            lines.append(f"If this is intended, run: {_how_to_accept(actor_type, code_of(errors), option)}")
+        return lines
+
+    def warnings(self, actor_type: str) -> list[str]:
+        """Return the messages of its warnings."""
+        errors = errors_in(self.findings)
+        return [text_of(actor_type, one) for one in self.findings if one not in errors]
+
+
+async def review(store: StateStore, actor_type: str, shape: ActorShape) -> Review:
+    """Compare a shape with those of the store, and write nothing. Raises the errors of :func:`history_in`."""
+    record = await store.load(record_of(actor_type))
+    history = history_in(record, actor_type)
+    findings = history.findings(shape)
+    if findings and not await has_actors(store, actor_type):
+        return Review(record, history.without_conflicts(shape), [])
+    if any(one.method for one in findings):
+        methods = await reminder_methods(store, actor_type)
+        if methods is None:
+            findings = [one for one in findings if not one.method or errors_in([one])]
+        else:
+            # From now on, reminders of these methods are stored in the new shape.
+            unused = [one for one in findings if one.method and one.method not in methods]
+            history, findings = history.accepting(shape, unused), [one for one in findings if one not in unused]
+    return Review(record, history, findings).after_approval(shape)
+
+
+class ShapeGuard:
+    """The shapes of one node's classes."""
+
+    def __init__(self) -> None:
+        self.shapes: dict[str, ActorShape] = {}
+        self.digests: dict[str, str] = {}
+        self.pending: set[str] = set()
+        """The types that are not admitted yet."""
+        self.earlier: dict[str, int] = {}
+        """For each type, the number of other forms in which its state may be stored."""
+        self._versions: dict[str, int] = {}
+        self._attempts: dict[str, _Attempt] = {}
+
+    def add(self, actor_type: str, schema: ActorSchema) -> None:
+        """Register a class with state."""
+        self.shapes[actor_type] = shape_of(schema)
+        self.digests[actor_type] = digest(self.shapes[actor_type])
+        self.pending.add(actor_type)
+
+    async def check(self, store: StateStore) -> None:
+        """Compare all pending types, and write nothing. Raises :class:`Incompatible`, and the errors of the store."""
+        errors: list[str] = []
+        for name in sorted(self.pending):
+            errors += (await review(store, name, self.shapes[name])).errors(name)
+        if errors:
+            raise _incompatible(errors)
+
+    async def admit_all(self, store: StateStore) -> None:
+        """Admit the pending types, or none if one is incompatible. A failure of the store leaves them pending."""
+        try:
+            if len(self.pending) > 1:
+                await self.check(store)
+            for name in sorted(self.pending):
+                await self._admit(store, name)
+        except Incompatible:
+            raise
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            _log.debug("failed to check the stored schemas, retrying before the first turn: %s", _cause(error))
+
+    async def before_load(self, host: Host, reference: AddressableReference) -> Failure | InvocationFailure | None:
+        """Admit an actor's type, or return the response for a turn that cannot start."""
+        try:
+            await self._admit(host.store, reference.addressable_type)
+        except Incompatible as error:
+            return refusal(str(error))
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            host.log_store_failure("load", reference, _cause(error))
+            return Failure(f"failed to load the state of {reference}: {_cause(error)}")
+        return None
+
+    async def _admit(self, store: StateStore, name: str) -> None:
+        """Concurrent callers share one attempt, so that they do not wait in turn for a store that is down."""
+        while name in self.pending:
+            if (attempt := self._attempts.get(name)) is not None:
+                await attempt.done.wait()
+            else:
+                attempt = self._attempts[name] = _Attempt()
+                try:
+                    await self._record(store, name)
+                except Exception as error:  # noqa: BLE001 - raised below
+                    attempt.error = error
+                finally:
+                    del self._attempts[name]
+                    attempt.done.set()
+            if attempt.error is not None:
+                raise attempt.error
+
+    async def _record(self, store: StateStore, name: str) -> None:
+        shape = self.shapes[name]
+        for _ in range(_ATTEMPTS):
+            found = await review(store, name, shape)
+            if errors := found.errors(name):
+                raise _incompatible(errors)
+            history = found.history.starting(shape)
+            if await save(store, name, found.record, history):
+                for warning in found.warnings(name):
+                    _log.warning("a class differs from its stored state: %s", warning)
+                self.earlier[name] = history.earlier(shape)
+                self.pending.discard(name)
+                return
+        raise _contended(name)
+
+    async def refresh(self, store: StateStore) -> None:
+        """Update :attr:`earlier`, and record a shape again that was dropped although this node may write it.
+
+        That happens if the store is replaced, or if a conflicting class starts while the type has no actors.
+        """
+        for name in sorted(self.shapes.keys() - self.pending):
+            with suppress(StorageError, Incompatible):
+                shape, record = self.shapes[name], await store.load(record_of(name))
+                if record is None or record.version != self._versions.get(name):
+                    history = history_in(record, name)
+                    self.earlier[name] = history.earlier(shape)
+                    if record is not None and history.has(shape):
+                        self._versions[name] = record.version
+                    elif History().starting(shape).fitted()[0].entries and await has_actors(store, name):
+                        await save(store, name, record, history.starting(shape))
+
+
+class _Attempt:
+    def __init__(self) -> None:
+        self.done = anyio.Event()
+        self.error: Exception | None = None
+
+
+def _incompatible(errors: list[str]) -> Incompatible:
+    return Incompatible(
+        ". ".join(["the classes would silently change or hide stored values; nothing was written", *errors])
+    )
+
+
+def _cause(error: Exception) -> str:
+    return str(error) if isinstance(error, OrbitError) else type(error).__name__

@@ -1,0 +1,214 @@
+"""The shapes in which the actors of one type may be stored, and the decision whether another may join them. No I/O.
+
+Its stored form is the record ``#schema/Type``, or an entry of a schema file::
+
+    {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit_net._cluster.actors.durable.shape_rules import RULES, Finding, Verdict, check_form, compare
+from orbit_net._cluster.actors.durable.shapes import digest, state_part
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from orbit_net._cluster.actors.durable.shapes import ActorShape
+
+FORMAT: Final = 1
+MAX_BYTES: Final = 512 * 1_024
+MAX_SHAPES: Final = 64
+_MAX_APPROVED: Final = 16
+_RENAMES: Final = ("renamed", "renamed-proto")
+
+
+class Entry(NamedTuple):
+    """A shape, with the keys of the findings against it that an operator has accepted."""
+
+    shape: ActorShape
+    accepted: tuple[str, ...] = ()
+
+
+def _key(finding: Finding) -> str:
+    return digest(finding[:3])
+
+
+def errors_in(findings: Iterable[Finding]) -> list[Finding]:
+    """Return the findings that stop a node."""
+    return [one for one in findings if one.verdict is Verdict.ERROR]
+
+
+def code_of(findings: Iterable[Finding]) -> str:
+    """Return the code with which an operator accepts exactly the errors among some findings."""
+    return digest(sorted({_key(one) for one in errors_in(findings)}))
+
+
+def text_of(actor_type: str, finding: Finding) -> str:
+    """Return the message of a finding."""
+    _, change, remedy = RULES[finding.rule]
+    if finding.method and "upgrade_state" in remedy:
+        remedy = "keep this method for the stored reminders, and add another"
+    place = f"a reminder's {finding.path}" if finding.method else finding.path
+    return f"{actor_type}, {place}: {change}: {finding.example}. Remedy: {remedy}"
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The shapes of one type.
+
+    Attributes:
+        entries: The shapes, in the order of their first use.
+        started: The digest of the shape with which a node has started last.
+        epoch: A counter of the changes of ``started``. A migration is void if it changes.
+        approved: The codes that an operator has accepted, and that no node has used yet.
+    """
+
+    entries: tuple[Entry, ...] = ()
+    started: str = ""
+    epoch: int = 0
+    approved: tuple[str, ...] = ()
+
+    def has(self, shape: ActorShape) -> bool:
+        """Return whether a shape is recorded."""
+        return any(one.shape == shape for one in self.entries)
+
+    def earlier(self, shape: ActorShape) -> int:
+        """Return the number of forms of the state other than that of ``shape``."""
+        return len({digest(state_part(one.shape)) for one in self.entries} - {digest(state_part(shape))})
+
+    def findings(self, shape: ActorShape) -> list[Finding]:
+        """Return the errors and warnings of a shape against all recorded ones, except the accepted ones."""
+        found = (one for findings in self._by_entry(shape) for one in findings)
+        return list(dict.fromkeys(one._replace(field=("", "")) for one in found))
+
+    def _by_entry(self, shape: ActorShape) -> list[list[Finding]]:
+        """Return the findings against each entry.
+
+        Two rules need the order of deployments. A removal and an addition are a rename only if one deployment makes
+        both, and a field is used again only if the last deployment lacked it. A rollback is neither.
+        """
+        changes = [[] if one.shape == shape else compare(one.shape, shape) for one in self.entries]
+        last = len(changes) - 1
+        recent = [index for index, one in enumerate(self.entries) if index == last or digest(one.shape) == self.started]
+        has_shape, has_state = self.has(shape), any(state_part(one.shape) == state_part(shape) for one in self.entries)
+
+        def is_rollback(finding: Finding) -> bool:
+            return has_shape if finding.method else has_state
+
+        added = [{(one.method, one.field): one for one in changes[index] if one.rule == "added"} for index in recent]
+        result = []
+        for index, (old, accepted) in enumerate(self.entries):
+            found = [
+                one for one in changes[index] if one.rule not in _RENAMES or (index in recent and not is_rollback(one))
+            ]
+            for one in compare(old, self.entries[last].shape) if added[-1] else ():
+                if one.rule == "removed" and all((one.method, one.field) in fields for fields in added):
+                    rule = "restored" if is_rollback(one) else "reused"
+                    example = "the values that were stored before its removal come back"
+                    found.append(added[-1][one.method, one.field]._replace(rule=rule, example=example))
+            result.append([one for one in found if one.verdict is not Verdict.SAFE and _key(one) not in accepted])
+        return result
+
+    def approving(self, code: str) -> History:
+        """Return the history with an operator's approval."""
+        return replace(self, approved=(*(one for one in self.approved if one != code), code)[-_MAX_APPROVED:])
+
+    def accepting(self, shape: ActorShape, findings: Collection[Finding]) -> History:
+        """Accept some findings, also for later shapes, but only against the present entries."""
+        keys = set(map(_key, findings))
+        entries = tuple(
+            entry._replace(accepted=(*entry.accepted, *sorted(keys.intersection(map(_key, found)))))
+            for entry, found in zip(self.entries, self._by_entry(shape), strict=True)
+        )
+        return replace(self, entries=entries, approved=tuple(one for one in self.approved if one != code_of(findings)))
+
+    def without_conflicts(self, shape: ActorShape) -> History:
+        """Drop the shapes against which ``shape`` has errors. That is right if nothing is stored."""
+        pairs = zip(self.entries, self._by_entry(shape), strict=True)
+        return replace(self, entries=tuple(entry for entry, found in pairs if not errors_in(found)))
+
+    def starting(self, shape: ActorShape) -> History:
+        """Return the history after a node has started with a shape, whose new values no acceptance covers."""
+        if self.has(shape) and self.started == digest(shape):
+            return self
+        entries = [Entry(shape) if one.shape == shape else one for one in self.entries]
+        if not self.has(shape):
+            entries.append(Entry(shape))
+        return replace(self, entries=tuple(entries), started=digest(shape), epoch=self.epoch + 1)
+
+    def migrated(self, shape: ActorShape, *, has_unknown: bool, methods: Collection[str] | None) -> History:
+        """Retire the shapes that no longer matter once all state has been rewritten in ``shape``.
+
+        A migration keeps unknown fields, if it ``has_unknown``, and the arguments of the reminders of ``methods``; None
+        stands for any method. The shapes that describe those stay.
+        """
+
+        def matters(one: Finding) -> bool:
+            if one.method:
+                return one.verdict is not Verdict.SAFE and (methods is None or one.method in methods)
+            return has_unknown and one.rule == "removed"
+
+        kept = (one for one in self.entries if one.shape == shape or any(map(matters, compare(one.shape, shape))))
+        return replace(self, entries=tuple(sorted(kept, key=lambda one: one.shape == shape)), started=digest(shape))
+
+    def without_redundant(self) -> History:
+        """Drop each shape to which a later one has only added, except the one that was started last."""
+        entries = tuple(
+            one
+            for index, one in enumerate(self.entries)
+            if digest(one.shape) == self.started
+            or not any(_extends(later.shape, one.shape) for later in self.entries[index + 1 :])
+        )
+        return replace(self, entries=entries)
+
+    def fitted(self) -> tuple[History, int]:
+        """Return a history that fits a record, and the number of shapes that it has lost although they matter."""
+        history, lost = self if _fits(self) else self.without_redundant(), 0
+        while not _fits(history):
+            history, lost = replace(history, entries=history.entries[1:]), lost + 1
+        return history, lost
+
+    def encode(self) -> bytes:
+        """Return the data of the record."""
+        schemas = [one._asdict() for one in self.entries]
+        fields = {"schemas": schemas, "started": self.started, "epoch": self.epoch, "approved": self.approved}
+        return json.dumps({"format": FORMAT, **fields}, separators=(",", ":")).encode()
+
+
+def _fits(history: History) -> bool:
+    return len(history.entries) <= MAX_SHAPES and len(history.encode()) <= MAX_BYTES
+
+
+def decode_history(data: bytes) -> History:
+    """Parse a record. Raises :class:`ValueError`."""
+    try:
+        stored = json.loads(data)
+        if stored["format"] == FORMAT:
+            entries = tuple(read_entry(one["shape"], one["accepted"]) for one in stored["schemas"])
+            return History(entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]))
+    except (ValueError, TypeError, KeyError, RecursionError):
+        raise ValueError("it is damaged") from None
+    raise ValueError(f"it has format {stored['format']!r:.20}, and this release reads only {FORMAT}")
+
+
+def read_entry(shape: Any, accepted: Any) -> Entry:
+    """Return an entry from parsed JSON. Raises :class:`ValueError` unless it is well-formed."""
+    try:
+        state_part(shape)
+        check_form(shape)
+        if type(shape["version"]) is int:
+            return Entry(shape, tuple(map(str, accepted)))
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        pass
+    raise ValueError("a schema is incomplete or malformed")
+
+
+def _extends(new: Any, old: Any, depth: int = 0) -> bool:
+    """Return whether a shape differs from another only by further classes, fields, members, methods or parameters."""
+    if depth < 4 and isinstance(old, dict) and isinstance(new, dict):
+        return all(name in new and _extends(new[name], one, depth + 1) for name, one in old.items())
+    return bool(new == old)

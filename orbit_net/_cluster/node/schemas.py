@@ -1,0 +1,65 @@
+"""A node's part in the check of stored schemas: at its start, in its status, and before a migration."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._cluster.node.peer_probe import peer_reports
+from orbit_net.model import NodeStatus
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.shape_guard import ShapeGuard
+    from orbit_net._cluster.node.parts import NodeParts
+
+_INTERVAL: Final = 2.0
+"""Seconds between two reads of the stored schemas."""
+
+
+def shapes_of(parts: NodeParts) -> ShapeGuard | None:
+    """Return the shapes of a node's classes, unless it has never used an ``Actor``."""
+    registry = parts.actors._registry  # noqa: SLF001 - not public
+    return None if registry is None else registry.host.shapes
+
+
+async def check_schemas(parts: NodeParts) -> None:
+    """Admit new types if the store works, and follow its records. Raises :class:`ConfigurationError` for a refusal."""
+    shapes, store, guard = shapes_of(parts), parts.actors.store, parts.store.guard
+    if shapes is not None and store is not None and (guard is None or guard.health.condition in ("ok", "unchecked")):
+        await shapes.admit_all(store)
+        await shapes.refresh(store)
+
+
+async def watch_schemas(parts: NodeParts) -> None:
+    """Repeat :func:`check_schemas` until it raises: a type may be registered late, and the store may come up late."""
+    while True:
+        await anyio.sleep(_INTERVAL)
+        await check_schemas(parts)
+
+
+def schema_warnings(parts: NodeParts) -> list[str]:
+    """Return a message for each type whose state may be stored in another form than its class writes."""
+    shapes = shapes_of(parts)
+    return [
+        f"actors of {name} may be stored in {count} other schema{'s' * (count > 1)}; "
+        "'orbit-net state migrate' converts them"
+        for name, count in sorted({} if shapes is None else shapes.earlier.items())
+        if count
+    ]
+
+
+async def other_writers(parts: NodeParts, actor_type: str, schema: str) -> list[str]:
+    """Return a message for each peer that may save actors of a type in another schema."""
+    reports = await peer_reports(parts)
+    found = [
+        f"{node.key} runs another version of the class" if one.schema else f"{node.key} runs orbit_net 0.3.0 or earlier"
+        for node, report in reports.items()
+        for one in report.actors
+        if one.type == actor_type and one.schema != schema
+    ]
+    for info in parts.directory.nodes:
+        may_host = actor_type in info.capabilities.addressable_types and info.status is not NodeStatus.STOPPED
+        if may_host and info.id != parts.node_id and info.id not in reports:
+            found.append(f"{info.id.key} does not respond")
+    return sorted(found)
