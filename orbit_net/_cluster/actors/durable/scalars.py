@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections import Counter, OrderedDict, defaultdict
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from math import isfinite
@@ -15,14 +14,11 @@ from zoneinfo import ZoneInfo
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, checked, visitor, within
-from orbit_net._cluster.actors.durable.rebuilt import Rebuilt
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 _LEAVES: Final = frozenset({str, int, bool, NoneType})
-_READ_AS_JSON: Final = frozenset({tuple, defaultdict, Counter, OrderedDict, *tags.UNTAGGED})
-"""The further types that a stored value without an annotation may have. The dictionaries are read as ``dict``."""
 
 
 def _plain(kind: type, convert: Callable[[Any], Any] | None = None) -> Converter:
@@ -130,10 +126,10 @@ def _json(value: Any) -> Any:
 
 
 def _exact_json(value: Any) -> Any:
-    """Check that a value without an annotation is equal to itself, and of its type, after it is stored and read."""
+    """Check that a value without an annotation is equal to itself after it is stored and read."""
     if isinstance(value, dict):
         for key, one in value.items():
-            if type(key) is not str and tags.UNTAGGED.get(type(key)) is not str:
+            if not isinstance(key, str):
                 raise Mismatch(
                     f"a key of type {type(key).__name__} would be read as a string; "
                     "use string keys, or an annotation such as dict[int, int]"
@@ -147,9 +143,6 @@ def _exact_json(value: Any) -> Any:
     elif type(value) not in _LEAVES and not (type(value) is float and isfinite(value)):
         _json(value)
     if type(value) not in (dict, list, float) and type(value) not in _LEAVES:
-        if type(value) not in _READ_AS_JSON and not isinstance(value, Rebuilt):
-            base = next(kind for kind in (str, int, float, tuple, list, dict) if isinstance(value, kind)).__name__
-            raise Mismatch(f"the {type(value).__name__} would be read as a plain {base}; convert it, or annotate it")
         tags.latest[0] = object()  # a tuple, or a value that was read with a tag
     return value
 

@@ -58,7 +58,6 @@ OTHERS = {
         {"$type": "Up", "x": 1},
         {"$type": "as str", "$value": "red"},
         {1: 1},
-        Left(1),
     ],
 }
 
@@ -155,15 +154,19 @@ def test_tagged_member_is_read_after_its_union_has_lost_the_other_member():
         (dict[str, str] | Up, {"$type": "Up"}, "another member"),
         (dict[int | str, int], {1: 1, "1": 2}, "another key"),
         (dict[Decimal | int, int], {1: 1}, "another key"),
-        (Any, [Level.LOW], "the Level would be read as a plain int"),
-        (Any, Left(1), "the Left would be read as a plain tuple"),
-        (Any, {Color.red: 1}, "a key of type Color"),
+        (Any, {Level.LOW: 1}, "a key of type Level"),
     ],
 )
 def test_value_that_would_change_is_not_saved(annotation, value, reason):
     kind = holder(annotation)
     with pytest.raises(Mismatch, match=rf"state\.value\[0\].*{reason}"):
         StateCodec(kind, "Box").write(kind([value]))
+
+
+def test_subclass_without_an_annotation_is_saved_as_the_equal_json_value_as_in_0_3_0():
+    codec = StateCodec(kind := holder(Any), "Box")
+    read = codec.read(codec.write(kind([Level.LOW, Left(1), {Color.red: Color.red}])))
+    assert described(read.value) == described([1, (1,), {"red": "red"}])
 
 
 @pytest.mark.slow
