@@ -143,7 +143,7 @@ def _exact_json(value: Any) -> Any:
     elif type(value) not in _LEAVES and not (type(value) is float and isfinite(value)):
         _json(value)
     if type(value) not in (dict, list, float) and type(value) not in _LEAVES:
-        tags.latest[0] = object()  # a tuple, or a value that was read with a tag
+        tags.latest[0] = object()  # a tuple, a subclass, or a value that was read with a tag
     return value
 
 

@@ -9,6 +9,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.classes import renamed
 from orbit_net._cluster.actors.durable.conversion import (
     IGNORE_UNKNOWN,
@@ -23,7 +24,7 @@ from orbit_net._cluster.actors.durable.rebuilt import Rebuilt
 from orbit_net._cluster.actors.durable.tags import INLINE, MEMBER, UNTAGGED, is_reshaped, member_of, tag_of, tagged
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from orbit_net._cluster.actors.durable.conversion import Converter, Shape
 
@@ -106,14 +107,14 @@ class UnionConverter:
 
     def _encode_exactly(self, value: Any) -> Any:
         """Write a value as the member that has its types, or else as the first one that converts it to an equal one."""
-        written = self._encode_first(value)
+        written = _as_stored(self._encode_first, value)
         read = self._read(written)
         if (type(read) is type(value) and not self._has_rivals and read == value) or is_same(read, value):
             return written
         equal = []
         for member, tag in zip(self._members, self._tags, strict=True):
             with suppress(Mismatch):
-                written = member.encode(value)
+                written = _as_stored(member.encode, value)
                 meant = visiting(IGNORE_UNKNOWN, member.decode, written)
                 if is_same(meant, value):
                     equal = [(written, meant, tag)]
@@ -265,6 +266,13 @@ def _may_read(reader: Converter, writer: Converter) -> bool:
     if mine is None or other is None or mine.fields is None or other.fields is None:
         return True
     return issubclass(other.kind, tuple) or set(other.fields) <= set(mine.fields)
+
+
+def _as_stored(encode: Callable[[Any], Any], value: Any) -> Any:
+    """Return a value's JSON as it will be read. ``Any`` leaves an instance of a subclass in it, and notes that."""
+    before = tags.latest[0]
+    written = encode(value)
+    return written if tags.latest[0] is before else tags.with_tags(_untagged(written), tags.tags_of(written))
 
 
 def _untagged(written: Any) -> Any:

@@ -124,6 +124,7 @@ EQUAL = [
     (set[int], {1}, frozenset[int], frozenset({1})),
     (list[Left], [Left(1)], list[Right], [Right(1)]),
     (Left, Left(1), tuple[int], (1,)),
+    (Any, 1, Level, Level.LOW),
     (Count, {"x": 1}, Ratio, {"x": 1.0}),
 ]
 
