@@ -172,7 +172,8 @@ class RaftPeer:
             self.legacy = False
             self._unproven = []
             try:
-                await self._exchange(stub)
+                while await self._exchange(stub):
+                    self._unproven = []
             except RpcError as error:
                 if error.status is not Status.UNIMPLEMENTED:
                     raise
@@ -192,7 +193,8 @@ class RaftPeer:
 
     # --- peers with Exchange ---------------------------------------------------------------------
 
-    async def _exchange(self, stub: RaftConsensusStub) -> None:
+    async def _exchange(self, stub: RaftConsensusStub) -> bool:
+        """Run one stream. Returns True if it must be replaced, because the cluster ID that it presents is outdated."""
         failures: list[OrbitError] = []
 
         async def guarded(action: Callable[[], Any]) -> None:
@@ -203,8 +205,8 @@ class RaftPeer:
                 failures.append(error)
             tasks.cancel_scope.cancel()
 
-        proven = False
-        async with stub.exchange(metadata=self._metadata()) as stream:
+        proven, is_outdated, metadata = False, False, self._metadata()
+        async with stub.exchange(metadata=metadata) as stream:
 
             async def receive() -> None:
                 nonlocal proven
@@ -221,11 +223,16 @@ class RaftPeer:
                     self._receiver.receive(message)
 
             async def send() -> None:
+                nonlocal is_outdated
                 while True:
                     message = await self._next()
                     if message is None:
                         self._start_snapshot(tasks, stub)
                         continue
+                    # A follower's stream may date from the first election. The peer would reject its next candidacy.
+                    if type(message) is VoteRequest and (is_outdated := metadata != self._metadata()):
+                        self._outbox.appendleft(message)
+                        return
                     if self._unanswered_since is None:
                         self._unanswered_since = anyio.current_time()
                     if not proven and len(self._unproven) < _OUTBOX:
@@ -239,6 +246,7 @@ class RaftPeer:
             stream.close()
         if failures:
             raise failures[0]
+        return is_outdated
 
     def _check(self, answer: Message) -> Message:
         if answer.sender != self.peer:  # the address now belongs to another node, or the peer is forging responses

@@ -2,12 +2,14 @@
 
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import anyio
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_net._cluster.raft.peer import RaftPeer
 from orbit_net.client import Channel, ChannelSettings, ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, NetworkError, RpcError
@@ -32,6 +34,7 @@ from orbit_net.status import Status
 from orbit_net.transactions import TransactionNode
 from support.etcd_server import free_ports
 from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 
@@ -88,6 +91,29 @@ async def test_repeated_heartbeats_to_unreachable_peers_log_one_warning(caplog):
             assert await transport.broadcast_heartbeat(NODES, HEARTBEAT) == []
         assert await transport.broadcast_heartbeat([], HEARTBEAT) == []
     assert [record.levelname for record in caplog.records if "heartbeat failed" in record.getMessage()] == ["WARNING"]
+
+
+async def test_candidate_replaces_a_stream_that_it_opened_before_the_cluster_had_an_id():
+    presented, metadata, failures = [], {}, []
+
+    class Listener(RaftConsensusBase):
+        async def exchange(self, stream):
+            async for _ in stream:
+                presented.append(stream.metadata.get("orbit-raft-cluster"))
+
+    async with Server([Listener()]) as server, anyio.create_task_group() as tasks:
+        [address] = await server.listen("127.0.0.1:0")
+        options = {"make_channel": Channel, "metadata": metadata.copy, "report_cluster": failures.append}
+        receiver = SimpleNamespace(unreachable=failures.append)
+        peer = RaftPeer("default:a", "default:b", str(address), receiver, silence=HANG, **options)
+        tasks.start_soon(peer.run)
+        peer.send(VOTE)
+        await until(lambda: presented)
+        metadata["orbit-raft-cluster"] = "7"
+        peer.send(VOTE)
+        await until(lambda: len(presented) == 2)
+        tasks.cancel_scope.cancel()
+    assert (presented, failures, peer.connections) == ([None, "7"], [], 1)
 
 
 async def test_running_raft_transport_keeps_its_connections_until_cancelled():
