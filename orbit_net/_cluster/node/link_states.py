@@ -45,11 +45,9 @@ class LinkStates:
         self.breakers[event.target] = event.after
 
     def of(self, target: str) -> str:
-        """Return the best state of the connections to a target; ``shutdown`` where there is none any more."""
-        states = self._states.get(target)
-        if states is None:
-            return "idle"
-        return next((state for state in _BEST_FIRST if states[state]), "shutdown")
+        """Return the best state of the connections to a target. Without any it is ``idle``: the next call connects."""
+        states = self._states.get(target) or Counter()
+        return next((state for state in _BEST_FIRST if states[state]), "idle")
 
     def __repr__(self) -> str:
         return f"<LinkStates of {len(self._states)} targets>"

@@ -48,7 +48,7 @@ def run(
     """
     found = anyio.run(_ask, targets, connection, interval, patience)
     print_overview(found, json=json)
-    return 0 if all(node.answers and not node.degraded for node in found.nodes) else 1
+    return int(found.lacks_quorum or any(node.degraded or not node.answers for node in found.nodes))
 
 
 def watch_of(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> ClusterWatch:

@@ -3,10 +3,12 @@
 import io
 import json
 from dataclasses import asdict, replace
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
 
+from orbit_net._cluster.node.link_states import LinkStates
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.node_list import NodeList
 from orbit_net._tools.cli.cluster.node_screen import node_screen
@@ -56,6 +58,26 @@ def test_healthy_cluster_screen_shows_the_leader_and_a_row_per_node():
     assert lines[0] == "3 nodes  ·  leader node-1 in term 4"
     assert [line.split()[0] for line in lines[1:5]] == ["NODE▲", "node-1", "node-2", "node-3"]
     assert "TROUBLE" not in lines
+
+
+def test_voter_that_has_shut_down_is_named_and_so_is_the_loss_of_the_quorum():
+    census, alone = NodeList(TARGETS[:1], 0.0), report("node-1", members=[])
+    census.hear(TARGETS[0], alone, 1.0)
+    assert [line.split()[0] for line in shown(census) if "is a Raft voter, but is not running" in line] == [
+        "node-2",
+        "node-3",
+    ]
+    assert not overview(census, 3.0).lacks_quorum
+    alone.raft.leader, alone.raft.role = "", "candidate"
+    assert overview(census, 3.0).lacks_quorum
+    assert shown(census)[0] == "1 node  ·  no leader and no quorum"
+
+
+def test_link_whose_connections_are_all_closed_is_idle():
+    links = LinkStates()
+    for before, after in [("idle", "ready"), ("ready", "shutdown")]:
+        links._note(SimpleNamespace(target="b:1", before=before, after=after))
+    assert links.of("b:1") == "idle"
 
 
 def test_top_command_node_row_shows_rates_latencies_and_replication_lag():

@@ -8,7 +8,7 @@ from orbit_net._tools.cli.cluster.table import Cell, Column, Row, Screen, TextTa
 from orbit_net._tools.cli.figures import age, count, latency, rate
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
 
     from orbit_net._tools.cli.cluster.activity import ActorFigures, LinkFigures
     from orbit_net._tools.cli.cluster.overview import NodeFigures, Overview
@@ -55,7 +55,7 @@ def cluster_screen(overview: Overview, *, sort: int = 0, is_reversed: bool = Fal
         list(_heading(overview)),
         [
             nodes.sorted_by(sort, is_reversed=is_reversed),
-            TextTable("TROUBLE", (Column("NODE"), Column("WHAT")), list(_troubles(overview.nodes))),
+            TextTable("TROUBLE", (Column("NODE"), Column("WHAT")), list(_troubles(overview))),
             TextTable("LINKS", _LINKS, [Row(_link(link)) for link in overview.links]),
             TextTable("ACTORS", _ACTORS, [Row(_actor(actor)) for actor in overview.actors]),
         ],
@@ -71,7 +71,7 @@ def _heading(overview: Overview) -> Iterator[Cell]:
     if overview.leader is not None:
         yield Cell(f"leader {overview.leader} in term {overview.term}")
     elif any(node.role is not None for node in nodes):
-        yield Cell("no leader", tone=Tone.BAD)
+        yield Cell("no leader and no quorum" if overview.lacks_quorum else "no leader", tone=Tone.BAD)
     failing = sum(node.store is not None and node.store.health not in ("ok", "unchecked") for node in nodes)
     if failing:
         yield Cell(f"state store failing on {failing}", tone=Tone.BAD)
@@ -131,8 +131,10 @@ def _node(node: NodeFigures) -> list[Cell]:
     ]
 
 
-def _troubles(nodes: Sequence[NodeFigures]) -> Iterator[Row]:
-    for node in nodes:
+def _troubles(overview: Overview) -> Iterator[Row]:
+    for name in overview.absent_voters:
+        yield Row([Cell(name), Cell("is a Raft voter, but is not running; stop no other node", tone=Tone.WARNING)])
+    for node in overview.nodes:
         if not node.answers:
             yield Row([Cell(node.name), silence(node.failure, node.silent, was_heard=node.was_heard)])
         for reason in dict.fromkeys((*node.not_ready, *node.degraded, *node.slow_turns, *node.warnings)):

@@ -76,6 +76,10 @@ class Overview:
     term: int | None
     links: Sequence[LinkFigures]
     actors: Sequence[ActorFigures]
+    absent_voters: Sequence[str] = ()
+    """The Raft voters that are not among the nodes, as after their shutdown."""
+    lacks_quorum: bool = False
+    """Whether Raft has no leader, and too few voters respond to elect one."""
 
 
 def overview(sightings: Iterable[LastReports], now: float) -> Overview:
@@ -87,12 +91,18 @@ def overview(sightings: Iterable[LastReports], now: float) -> Overview:
     term = max((raft.term for raft in rafts), default=None)
     newest = [raft for raft in rafts if raft.term == term]
     leading = next((raft for raft in newest if raft.role == "leader"), None)
+    leader = next((raft.leader for raft in newest if raft.leader), None)
+    latest = leading or max(newest, key=lambda raft: raft.last_index, default=None)
+    voters = set() if latest is None else {member.node_id for member in latest.members if member.votes}
+    responding = voters.intersection(report.node_id for _, report in heard)
     return Overview(
         nodes=[_node(sighting, leading, now) for sighting in sightings],
-        leader=next((raft.leader for raft in newest if raft.leader), None),
+        leader=leader,
         term=term,
         links=[link for sighting, _ in heard for link in links_of(sighting)],
         actors=actors_of(sighting for sighting, _ in heard),
+        absent_voters=sorted(voters.difference(sighting.node_id for sighting in sightings)),
+        lacks_quorum=leader is None and bool(voters) and 2 * len(responding) <= len(voters),
     )
 
 
