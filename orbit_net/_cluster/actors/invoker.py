@@ -140,7 +140,13 @@ class Invoker:
                         raise
                     last = error
                 else:
-                    outcome = _outcome(invocation, pending, idempotent=idempotent)
+                    try:
+                        outcome = _outcome(invocation, pending, idempotent=idempotent)
+                    except OrbitTimeout as error:
+                        if last is None:
+                            raise
+                        # The last attempt had only the rest of the time, so the earlier one shows the cause.
+                        raise OrbitTimeout(f"{error}; an earlier attempt failed: {last}") from last
                     if isinstance(outcome, str):
                         return outcome
                     last = outcome

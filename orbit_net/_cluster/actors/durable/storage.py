@@ -206,7 +206,9 @@ class Storage:
         if not isinstance(error, (Conflict, Fenced)):
             if transaction is not None:
                 transaction.outcomes = {}
-            return self._failed(f"the state was not saved: {error}", SAVE_FAILED)
+            # The store does not report which record of a commit it has rejected.
+            owners = f" of the transaction ({', '.join(one.actor for one in writes)})" if len(writes) > 1 else ""
+            return self._failed(f"the state{owners} was not saved: {error}", SAVE_FAILED)
         if transaction is None:
             return self._failed(f"the state was not saved, because another writer has changed it: {error}", STALE)
         # Any of its actors may be the stale one, so all read their records again.

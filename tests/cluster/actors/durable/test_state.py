@@ -118,6 +118,17 @@ async def test_store_outage_is_not_taken_for_missing_state(actor_cluster, store)
         await (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann", timeout=1).balance()
 
 
+async def test_timeout_of_a_retry_reports_why_the_earlier_attempt_failed(actor_cluster, store):
+    async def down(actor):
+        await anyio.sleep(3)
+        raise StorageError("no connection")
+
+    cluster = await actor_cluster(Wallet, store=store)
+    store.load = down
+    with pytest.raises(OrbitTimeout, match=r"may have been executed; an earlier attempt failed: .*no connection"):
+        await cluster.actor(Wallet, "ann", timeout=5).balance()
+
+
 @pytest.mark.parametrize(
     ("document", "reason"),
     [

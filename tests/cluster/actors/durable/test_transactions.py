@@ -142,7 +142,7 @@ async def test_actor_transaction_reports_a_failed_commit_and_a_delayed_commit_ap
 ):
     cluster = await funded()
     store.script = [error]
-    with pytest.raises(raised):
+    with pytest.raises(raised, match="Wallet/bob, Wallet/ann" if raised is SaveFailed else None):
         await cluster.actor(Wallet, "ann").pay(["bob"], ONE)
     assert await balances(cluster) == [10, 10]
     if raised is SaveInDoubt:
