@@ -85,7 +85,9 @@ class Postgres:
 
     def promote(self):
         """Make a standby the primary, and wait until it accepts writes."""
-        assert self.sql("SELECT pg_promote()") == "t"
+        # Not SELECT pg_promote(), which the replay of the remaining log may cancel.
+        done = self._run("pg_ctl", "promote", "-D", "data")
+        assert not done.returncode, done.stderr
 
     def wait_for(self, statement, expected):
         """Poll until a query has the expected output."""
