@@ -54,6 +54,8 @@ _SAVES: Final = 4
 _CONFLICTS: Final = 32
 _TOLERATED: Final = 30.0
 """Seconds of an outage before the node is not ready. A failover takes less."""
+_SLOW: Final = 0.5
+"""Seconds of a check, which makes about two reads, from which status reports call the store slow."""
 _ONE_ROLLBACK: Final = 10.0
 """Seconds in which further lost saves count as the same rollback."""
 _SHOWN: Final = 3_600.0
@@ -128,7 +130,11 @@ class StoreGuard:
 
     async def load(self, actor: str) -> Record | None:
         """Return an actor's record, or None. Only the cluster's store can show that an actor has none."""
-        record, identity = await self._read(lambda: self._database.load_together(actor, IDENTITY))
+        try:
+            record, identity = await self._read(lambda: self._database.load_together(actor, IDENTITY))
+        except StorageError:
+            self._must_write = True  # a load waits for the standby, as a save does, and a check does not
+            raise
         if record is None:
             found = identity_in(self._database, identity)
             if found is None or found.id != self.claim.id:
@@ -240,7 +246,7 @@ class StoreGuard:
                         await self._wake.wait()
 
     async def _run_slow_checks(self, host: GuardHost) -> None:
-        """Poll the peers, and test a write after a failed save. Requests do not wait for either."""
+        """Poll the peers, and test a write after a failed save or load. Requests do not wait for either."""
         polled = self._clock()
         while True:
             await anyio.sleep(_INTERVAL)
@@ -254,13 +260,14 @@ class StoreGuard:
 
     async def _check(self, host: GuardHost) -> None:
         self._started += 1
-        lost = None
+        lost, started = None, self._clock()
         try:
             lost = await self._verify(host)
         except StorageError as error:
             self._valid_until, self._failure = -inf, error
         else:
             self._failure = None
+            self.health.durations.append(self._clock() - started)
             if self._started >= self._trusted_from:
                 self._valid_until = self._clock() + _VALID
         self._finished = self._started
@@ -414,6 +421,8 @@ class StoreHealth:
         """Why the store makes the node unready: it is wrong, has never worked, or has been failing for long."""
         self.withdrawn: frozenset[str] = frozenset()
         """The durable actor types that the node leaves to its peers."""
+        self.durations: deque[float] = deque([0.0], maxlen=3)
+        """The seconds that the latest successful checks took."""
         self._node = node
         self._problem: str | None = None
         self._failing_since = -inf
@@ -427,8 +436,10 @@ class StoreHealth:
         return [] if self._problem is None else [self._problem]
 
     def warnings(self) -> list[str]:
-        """Return the evidence of a recent rollback, and the withdrawn actor types."""
+        """Return the evidence of a recent rollback or of a slow store, and the withdrawn actor types."""
         found = [] if self._rollback is None else [self._rollback]
+        if self.condition == "ok" and (fastest := min(self.durations)) >= _SLOW:
+            found.append(f"the state store is slow: the latest checks took at least {fastest:.1f} s")
         if self.withdrawn:
             types = ", ".join(sorted(self.withdrawn))
             found.append(f"the node leaves the actors of {types} to its peers until its state store has recovered")

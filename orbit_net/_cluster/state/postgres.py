@@ -201,7 +201,11 @@ class _Session:
         if encoding not in ("UTF8", "SQL_ASCII"):
             raise Unusable(f"{self._name} has the encoding {encoding}; it must be UTF8")
         # Not to_regclass, whose cache misses a table that another node created during the wait for the lock.
-        if not self._run(("SELECT 1 FROM pg_class WHERE relname = 'orbit_format' AND pg_table_is_visible(oid)",)):
+        tables = "SELECT relname FROM pg_class WHERE relname LIKE 'orbit%' AND pg_table_is_visible(oid)"
+        found = {name for (name,) in self._run((tables,))}
+        if "orbit_format" not in found:
+            if "orbit_actors" in found:
+                raise Unusable(f"{self._name} has the table orbit_actors, but not orbit_format; restore both")
             self._run(*((sql,) for sql in _SCHEMA.split(";") if sql.strip()))
         check_format(self._name, self._run(("SELECT max(version) FROM orbit_format",))[0][0])
         self._run_commit(("COMMIT",), deadline=deadline)

@@ -44,6 +44,10 @@ async def test_postgres_store_reads_format_1_by_namespace_and_rejects_newer_ones
     async with on(postgres_server.url(database)) as store:
         with pytest.raises(Unusable, match="has the format 2, not 1"):
             await store.prepare()
+    postgres_server.sql("DROP TABLE orbit_format", database)
+    async with on(postgres_server.url(database)) as store:
+        with pytest.raises(Unusable, match="has the table orbit_actors, but not orbit_format"):
+            await store.prepare()
 
 
 async def test_nodes_that_start_together_create_the_tables_once(postgres_server):

@@ -495,6 +495,20 @@ async def test_state_store_outage_shows_in_status_and_only_a_long_one_fails_read
             assert health(node).warnings() == []
 
 
+async def test_slow_store_is_reported_until_it_is_fast_again(stores, monkeypatch):
+    async def slowly(database):
+        await anyio.sleep(0.1)
+        return await read_identity(database)
+
+    async with running(stores.config("sqlite")) as node:
+        monkeypatch.setattr(store_guard, "_SLOW", 0.1)
+        monkeypatch.setattr(store_guard, "read_identity", slowly)
+        await until(health(node).warnings)
+        assert "the state store is slow" in health(node).warnings()[0]
+        monkeypatch.setattr(store_guard, "read_identity", read_identity)
+        await until(lambda: not health(node).warnings())
+
+
 async def test_unwritable_store_is_reported_serves_reads_and_recovers_by_itself(stores):
     async with running(stores.config("postgres")) as node:
         await wallet(node).deposit(100)

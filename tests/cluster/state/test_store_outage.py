@@ -184,6 +184,20 @@ async def test_no_actor_moves_to_idle_peers_while_the_synchronous_standby_is_dow
             assert "leaves the actors" not in caplog.text
 
 
+@pytest.mark.parametrize("anyio_backend", ["trio"])
+async def test_node_whose_loads_wait_for_the_standby_is_degraded_although_it_has_not_saved(cluster):
+    with replicated() as (primary, standby):
+        async with cluster("etcd", primary) as ((_, _, c), _):
+            await add(c, Rare, ["only"])
+            c.actors.actors.deactivate(c.actors.ref("Rare", "only").reference)
+            await until(lambda: not active(c, Rare))
+            standby.kill()
+            primary.sql("SET synchronous_commit = local; UPDATE orbit_actors SET fence = 0 WHERE actor = 'Rare/only'")
+            with pytest.raises(OrbitError):
+                await c.actors.proxy(Rare, "only", timeout=2).add(1)
+            await until(lambda: health(c).condition == "unwritable")
+
+
 async def test_node_without_its_store_keeps_the_types_that_no_healthy_peer_hosts(cluster):
     async with cluster("etcd") as ((a, b, c), links):
         await add(a, Rare, ["only"])
