@@ -99,7 +99,7 @@ async def test_candidate_replaces_a_stream_that_it_opened_before_the_cluster_had
     class Listener(RaftConsensusBase):
         async def exchange(self, stream):
             async for _ in stream:
-                presented.append(stream.metadata.get("orbit-raft-cluster"))
+                presented.append(stream.metadata.get("orbit-raft-cluster"))  # noqa: PERF401 - one at a time
 
     async with Server([Listener()]) as server, anyio.create_task_group() as tasks:
         [address] = await server.listen("127.0.0.1:0")

@@ -100,11 +100,15 @@ class History:
             return has_shape if finding.method else has_state
 
         added = [{(one.method, one.field): one for one in changes[index] if one.rule == "added"} for index in recent]
+        removed = {one.path for index in recent for one in changes[index] if one.rule == "removed"}
         result = []
         for index, (old, accepted) in enumerate(self.entries):
             found = [
                 one for one in changes[index] if one.rule not in _RENAMES or (index in recent and not is_rollback(one))
             ]
+            if index not in recent and not has_state:  # perhaps the last step of a rename in several deployments
+                renames = (one for one in changes[index] if one.rule == "renamed" and one.path in removed)
+                found += [one._replace(rule="replaced") for one in renames]
             for one in compare(old, self.entries[last].shape) if added[-1] else ():
                 if one.rule == "removed" and all((one.method, one.field) in fields for fields in added):
                     rule = "restored" if is_rollback(one) else "reused"

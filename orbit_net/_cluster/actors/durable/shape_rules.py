@@ -34,6 +34,11 @@ _ERROR, _WARNING = Verdict.ERROR, Verdict.WARNING
 RULES: Final = {
     "added": Rule(Verdict.SAFE, "a field with a default is added", "nothing"),
     "removed": Rule(_WARNING, "a field is removed", f"if it was renamed, {_KEEP_NAME}"),
+    "replaced": Rule(
+        _WARNING,
+        "a field is removed, and idle actors lack a later one that could hold its values",
+        "if that one replaces it, copy the values in upgrade_state",
+    ),
     "restored": Rule(_WARNING, "a rollback restores a removed field", "if it has a new meaning, give it a new name"),
     "required": Rule(_WARNING, "a field or parameter without a default is added", "give it a default"),
     "unreadable": Rule(_WARNING, "a type, union or enum no longer reads some stored values", _CONVERT),

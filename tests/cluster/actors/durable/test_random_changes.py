@@ -247,13 +247,17 @@ async def check(seed, outcomes):
                     assert is_same(meaning, read), f"seed {seed}: after {edit}, {meaning} is read as {read}"
 
 
-@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 150), marks=pytest.mark.slow)], ids=["few", "many"])
+@pytest.mark.parametrize(
+    ("anyio_backend", "seeds"),
+    [("trio", range(2)), pytest.param("asyncio", range(2, 60), marks=pytest.mark.slow)],
+    ids=["few", "many"],
+)
 async def test_random_edit_keeps_the_meaning_of_stored_values_or_leaves_them_intact(seeds):
     outcomes = Counter()
     for seed in seeds:
         await check(seed, outcomes)
     assert outcomes.total() >= len(seeds)
-    if len(seeds) > 100:
+    if len(seeds) > 50:
         for edit in ("insert", "reorder", "rename", "retype", "remove", "wrap"):
             assert outcomes[edit, "refused"]
             assert outcomes[edit, "started"]

@@ -206,7 +206,8 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     [
         ("ab ac", "removed renamed"),
         ("ab a ac", "removed"),
-        ("ab abc ac", "removed"),
+        ("ab abc ac", "removed replaced"),
+        ("ab abc ac acd", "removed"),
         ("ab a ab", "restored"),
         ("ab a abc", "reused"),
         ("ab a ab ac", "removed renamed"),
