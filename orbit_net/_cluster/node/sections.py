@@ -131,7 +131,7 @@ class DirectorySettings(_Section):
     private_key: str | None = key(FilePath(), "PEM file with the private key of that certificate", None)
     prefix: str = key(
         Text("text that begins, and does not end, with '/'", lambda text: EtcdSettings(prefix=text)),
-        "the prefix of the directory's keys",
+        "the prefix of the directory's keys; nodes that differ in it run the same actors twice",
         "/orbit",
     )
     lease: int = key(WholeSeconds(2), "lease TTL: seconds after which an unresponsive node is considered dead", 10)

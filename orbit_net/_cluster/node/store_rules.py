@@ -33,7 +33,7 @@ class StoreClaim(NamedTuple):
 
 def _describe(store: str, found: Identity | None) -> str:
     return (
-        f"{store} has no identity (it is new, was emptied, or was last used by 0.2.0)"
+        f"{store} has no identity (it is new, was emptied, has another node.namespace, or was last used by 0.2.0)"
         if found is None
         else f"{store} is {found.id}"
     )

@@ -13,7 +13,7 @@ from orbit_net._cluster.keyspace.core.request_checks import check_txn
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import AddressableNotFound, ClusterError, OrbitError, OrbitTimeout
-from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo
+from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.testing import MemoryNetwork, virtual_time
 from support.etcd_double import EtcdDouble
@@ -211,3 +211,16 @@ async def test_closing_the_task_owner_leaves_no_caller_waiting():
         tasks.start_soon(close)
         assert await outcomes(negate, [0, 1]) == [0, -1]
     assert await negate(2) == -2
+
+
+async def test_lookups_without_any_host_share_their_requests():
+    async with cluster() as (_, a, b, sent):
+        await a.resolve_addressable(owned := actors([0])[0])
+        for node in (a, b):
+            await node.set_status(NodeStatus.DRAINING)
+        await until(lambda: all(one.status is NodeStatus.DRAINING for one in b.nodes))
+        sent.clear()
+        syncs = b.syncs
+        found = await outcomes(b.resolve_addressable, actors(range(640)))
+        assert (len(sent), b.syncs - syncs) == (10, 10)
+        assert found == [await a.resolve_addressable(owned), *[AddressableNotFound] * 639]

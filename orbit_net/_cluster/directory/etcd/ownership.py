@@ -67,6 +67,7 @@ class Ownership:
         self._releases: dict[AddressableReference, int] = {}  # releases whose outcome is unknown
         self._level = 0  # the highest level of fencing tokens that was read
         self._placing = Batcher(tasks, self._assign)
+        self._finding = Batcher(tasks, self._find)
         self._claiming = Batcher(tasks, self._read_claims)
         self._releasing = Batcher(tasks, self._delete)
 
@@ -129,11 +130,9 @@ class Ownership:
         owner = choose(reference, self._hosts(reference, without))
         member = None if owner is None else members.get(owner)
         if member is None:
-            found = self._owner_in(first_pair(await self._client.range(actor)), reference)
-            if found is None:
-                await self._sync()  # a node may have joined before its watch event has arrived
-                if not self._hosts(reference, without):
-                    raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
+            found = self._owner_in(await self._finding.submit(actor, len(actor)), reference)
+            if found is None and not self._hosts(reference, without):
+                raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
             return found
         node = self._keys.node(member.info.id)
         assignment = Assignment(actor, str(member.info.id).encode(), member.lease, node, member.revision)
@@ -158,6 +157,17 @@ class Ownership:
         elif there is None and changed is not None:
             members.see(changed)
         return self._owner_in(there, reference)
+
+    async def _find(self, actors: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
+        """Return the keys of actors that no known node can host, and reload the members if one has no owner.
+
+        When all nodes have lost their leases, every lookup comes here. Sent singly, they would keep the nodes from
+        registering again.
+        """
+        found = _pairs(await self._client.transact(read_claims(actors, self._keys.fence)))
+        if any(actor not in found for actor in actors):
+            await self._sync()  # a node may have joined before its watch event has arrived
+        return {actor: found.get(actor) for actor in actors}
 
     async def _assign(self, assignments: Sequence[Assignment]) -> dict[Assignment, dict[bytes, KeyValue] | None]:
         """Return None for each assignment that was made, and the current keys for each whose own condition failed."""
