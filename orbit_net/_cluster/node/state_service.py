@@ -158,6 +158,9 @@ class StateService(StateServiceBase):
             history = shape_guard.history_in(await store.load(shape_guard.record_of(name)), name)
             epoch, marks, after = (history.epoch, "", "") if token is None else (int(token[1]), token[2], token[3])
             await self._require_one_schema(name, shapes.digests[name])
+            if any(one.rule == "unconverted" for one in history.findings(shapes.shapes[name])):
+                text = f"cannot migrate {name}: it has no upgrade_state, so unconverted values would get its version"
+                raise GRPCError(Status.FAILED_PRECONDITION, text)
             actor_schema = schema.ActorSchema.of(registry.classes[name])
             page = await migration.migrate_page(store, name, actor_schema, after, self._migrate)
             marks = "f" * ("f" in marks or bool(page.failures)) + "u" * ("u" in marks or page.has_unknown)

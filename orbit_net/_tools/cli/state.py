@@ -89,9 +89,8 @@ def accept(
         actor_type, code = unquote(change[1]), change[2]
         where = _accept_change(actor_type, code, config, file)
         fields = {"store": where, "type": actor_type, "code": code}
-        print(
-            json_format.dumps(fields) if json else printable(f"Accepted the change {code} of {actor_type} in {where}")
-        )
+        text = f"Recorded in {where}: {actor_type} may start with the change whose refusal has the code {code}"
+        print(json_format.dumps(fields) if json else printable(text))
         return
     if file is not None or not ID_FORM.fullmatch(identity):
         form = "TYPE/CODE" if file is not None else "16 hexadecimal digits or TYPE/CODE"

@@ -190,6 +190,19 @@ async def test_migration_resumes_after_a_failure_and_then_retires_the_old_schema
     assert balances == [100, 50, 25, 20, 10]
 
 
+async def test_migration_needs_a_hook_and_keeps_the_schema_of_a_field_that_it_leaves(cli, tmp_path):
+    [config] = configure(tmp_path)
+    await fill(config, 5)
+    async with started(config, purse("balance", schema_version=2)) as node:
+        await cli(
+            "state migrate --plaintext", node.address, "Box", status=RPC_STATUS + Status.FAILED_PRECONDITION.value
+        )
+    copying = classmethod(lambda cls, data, version: data | {"balance": data["credit"]})
+    async with started(config, kind := purse("balance", schema_version=2, upgrade_state=copying)) as node:
+        assert "still store removed fields" in await cli("state migrate --plaintext", node.address, "Box")
+        assert await run(node.actors.actor(kind, 0), lambda self: self.state.balance) == 5
+
+
 async def test_migration_keeps_the_schema_of_a_removed_field_that_is_still_stored(cli, tmp_path):
     [config] = configure(tmp_path)
     await fill(config, 5)

@@ -12,7 +12,7 @@ from copy import deepcopy
 from functools import cache, partial
 from importlib import import_module
 from types import MemberDescriptorType, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_origin, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, Final, NotRequired, get_args, get_origin, get_type_hints
 
 import betterproto2
 
@@ -288,9 +288,20 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
     return Converter(encode, decode, shape=shape)
 
 
+def required_keys(kind: Any) -> list[str]:
+    """Return the required keys of a ``TypedDict``. Python's own set ignores ``NotRequired`` in a string annotation."""
+
+    def is_optional(hint: Any) -> bool:
+        origin = get_origin(hint)
+        return origin is NotRequired or (origin is Annotated and is_optional(get_args(hint)[0]))
+
+    hints = hints_of(kind, include_extras=True)
+    return [name for name, hint in hints.items() if name in kind.__required_keys__ and not is_optional(hint)]
+
+
 def of_typed_dict(kind: Any, fields: Mapping[str, Converter]) -> Converter:
     """Return the converter of a ``TypedDict``. Its values have no class, so they are never tagged."""
-    shape, required = Shape(kind, ""), [name for name in fields if name in kind.__required_keys__]
+    shape, required = Shape(kind, ""), required_keys(kind)
     keys = stored_names(kind, fields)
     read = _object_reader(shape, fields, keys, required)
     writers = {keys[name]: one._replace(decode=one.encode) for name, one in fields.items()}
@@ -388,7 +399,7 @@ def _reject_stored_names(kind: Any) -> None:
         return
     for field, hint in hints.items():
         if any(_former_names(hint, place := f"{kind.__name__}.{field}")):
-            raise ConfigurationError(f"{place} is a protobuf field, which stored_as cannot rename; use upgrade_state")
+            raise ConfigurationError(f"{place} is a protobuf field, which stored_as cannot rename; use json_name")
 
 
 def _located(convert: Callable[[Any], Any], value: Any) -> Any:

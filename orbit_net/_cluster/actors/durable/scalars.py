@@ -29,7 +29,7 @@ def _plain(kind: type, convert: Callable[[Any], Any] | None = None) -> Converter
 def _text(
     kind: type, write: Callable[[Any], str], read: Callable[[str], Any], excluded: type | None = None
 ) -> Converter:
-    return Converter(checked(kind.__name__, (kind,), write, excluded), checked(kind.__name__, (str,), read))
+    return Converter(checked(kind.__name__, (kind,), write, excluded), checked(f"{kind.__name__} string", (str,), read))
 
 
 def _float(value: float) -> float:
@@ -61,7 +61,7 @@ def _write_decimal(value: Any) -> Any:
     return str(value) if active is None else active.decimal_text(value)
 
 
-_read_any_decimal: Final = checked("Decimal", (str, int, float), _decimal)
+_read_any_decimal: Final = checked("Decimal string", (str, int, float), _decimal)
 
 
 def _read_decimal(value: Any) -> Any:
@@ -182,7 +182,7 @@ SCALARS: Final[Mapping[Any, Converter]] = {
 STORED_SCALARS: Final[Mapping[Any, Converter]] = {
     **SCALARS,
     **dict.fromkeys((Any, object), Converter(_exact_json, _same)),
-    float: Converter(_floats(_exact_float), _read_float),
+    float: Converter(_floats(_exact_float), _floats(_exact_float)),
     time: _text(time, _write_exact_time, _read_time),
     timedelta: Converter(checked("timedelta", (timedelta,), _exact_seconds), _read_seconds),
 }

@@ -150,6 +150,8 @@ class ActorSchema:
         kind = state_type_of(actor_class)
         self.stateful = kind is not None
         self.version: int = actor_class.schema_version
+        self.has_hook = sum("upgrade_state" in vars(base) for base in actor_class.__mro__) > 1
+        """Whether the class overrides ``upgrade_state``."""
         self._methods: dict[str, MethodSchema] = {}
         name = actor_class.__name__
         if type(self.version) is not int or self.version < 1:
@@ -192,7 +194,15 @@ class ActorSchema:
     def upgraded_json(self, data: Any, version: int) -> Any:
         """Return the JSON of a state after each ``upgrade_state`` step from ``version``. Raises the hook's error."""
         steps = range(version, self.version)
-        return marking_rebuilt(partial(reduce, self.actor_class.upgrade_state, steps), data) if steps else data
+        return marking_rebuilt(partial(reduce, self._upgrade, steps), data) if steps else data
+
+    def _upgrade(self, data: Any, version: int) -> Any:
+        hook = self.actor_class.upgrade_state
+        if inspect.isfunction(hook) and hook.__code__.co_argcount == 3 and not hook.__defaults__:
+            raise Mismatch("upgrade_state must be a @classmethod")
+        if (upgraded := hook(data, version)) is None and data is not None:
+            raise Mismatch(f"upgrade_state returned None for version {version}; it must return the data")
+        return upgraded
 
 
 def state_type_of(actor_class: type) -> Any:

@@ -25,7 +25,8 @@ def read_schemas(data: bytes) -> dict[str, History]:
     except UnicodeError:
         raise ValueError("it is neither UTF-8 nor UTF-16; save it as UTF-8") from None
     except (json.JSONDecodeError, RecursionError) as error:
-        raise ValueError(f"it is not valid JSON: {error}") from None
+        conflict = "; resolve its merge conflict, and keep the fields of both sides" * (b"<<<<<<<" in data)
+        raise ValueError(f"it is not valid JSON: {error}{conflict}") from None
     try:
         if stored["format"] != FORMAT:
             raise ValueError(f"it has format {stored['format']!r:.20}, and this release reads only {FORMAT}")

@@ -52,6 +52,7 @@ def text_of(actor_type: str, finding: Finding) -> str:
     _, change, remedy = RULES[finding.rule]
     if finding.method and "upgrade_state" in remedy:
         remedy = "keep this method for the stored reminders, and add another"
+    remedy = remedy.replace('"old"', json.dumps(finding.path.rpartition(".")[2]))
     place = f"a reminder's {finding.path}" if finding.method else finding.path
     return f"{actor_type}, {place}: {change}: {finding.example}. Remedy: {remedy}"
 
@@ -106,6 +107,8 @@ class History:
             found = [
                 one for one in changes[index] if one.rule not in _RENAMES or (index in recent and not is_rollback(one))
             ]
+            if any(one.shape["version"] > old["version"] and "hook" not in one.shape for one in self.entries):
+                found = [one._replace(rule="hook") if one.rule == "unconverted" else one for one in found]
             if index not in recent and not has_state:  # perhaps the last step of a rename in several deployments
                 renames = (one for one in changes[index] if one.rule == "renamed" and one.path in removed)
                 found += [one._replace(rule="replaced") for one in renames]
@@ -156,7 +159,10 @@ class History:
                 return one.verdict is not Verdict.SAFE and (methods is None or one.method in methods)
             return has_unknown and one.rule == "removed"
 
-        kept = (one for one in self.entries if one.shape == shape or any(map(matters, compare(one.shape, shape))))
+        same = {"version": shape["version"]}  # a hook may have left a removed field in place
+        kept = (
+            one for one in self.entries if one.shape == shape or any(map(matters, compare(one.shape | same, shape)))
+        )
         return replace(self, entries=tuple(sorted(kept, key=lambda one: one.shape == shape)), started=digest(shape))
 
     def without_redundant(self) -> History:

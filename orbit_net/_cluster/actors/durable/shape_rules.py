@@ -45,7 +45,18 @@ RULES: Final = {
     "method": Rule(
         _WARNING, "a reminder's method, or its last parameter, is removed", "keep it while reminders use it"
     ),
+    "parameter": Rule(
+        _WARNING, "a reminder's parameter gets another name", "if it has a new meaning, add another method instead"
+    ),
+    "unconverted": Rule(
+        _WARNING,
+        "schema_version is raised without upgrade_state, for a change that would stop the node",
+        "convert the values in upgrade_state",
+    ),
     "newer": Rule(_WARNING, "schema_version is lowered", "deploy the newer code again, or restore a backup"),
+    "hook": Rule(
+        _ERROR, "upgrade_state is deleted while actors may need it", "keep it until 'orbit-net state migrate' is done"
+    ),
     "renamed": Rule(
         _ERROR,
         "a field is removed, and one that could hold its values is added",
@@ -100,15 +111,18 @@ class Finding(NamedTuple):
 def compare(old: ActorShape, new: ActorShape) -> list[Finding]:
     """Return the changes that concern values which were stored as ``old`` and are read as ``new``.
 
-    A raised version is trusted for the state. It is not for reminders, which ``upgrade_state`` does not see.
+    A raised version is trusted for the state, with warnings if it has no hook. It is not trusted for reminders, which
+    ``upgrade_state`` does not see.
     """
     found: list[Finding] = []
     if old["version"] > new["version"]:
         found.append(Finding("newer", "state", f"each actor that was saved with version {old['version']} fails"))
-    elif old["version"] == new["version"]:
+    elif old["version"] == new["version"] or "hook" in new:
         comparison = _Comparison(old, new)
         found += comparison.types(old["state"], new["state"], "state")
         found += comparison.renames()
+        if old["version"] < new["version"]:
+            found = [one._replace(rule="unconverted") if one.verdict is _ERROR else one for one in found]
     for method, parameters in sorted(old["methods"].items()):
         if method in new["methods"]:
             comparison = _Comparison(old, new)
@@ -434,8 +448,10 @@ class _Comparison:
             has_moved = name in dict(news) or new_name in dict(olds)
             if name and new_name and name != new_name and (has_moved or not may_rename):
                 yield Finding("shifted", place(name), f"a stored {name} would be read as {new_name}")
-            else:
-                yield from self.types(field["type"], other["type"], place(name or index), tagged=tagged)
+                continue
+            if name and new_name and name != new_name:
+                yield Finding("parameter", place(name), f"a stored {name} is passed as {new_name}")
+            yield from self.types(field["type"], other["type"], place(name or index), tagged=tagged)
 
     # --- objects ---------------------------------------------------------------------------------
 

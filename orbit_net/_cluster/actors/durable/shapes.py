@@ -1,7 +1,8 @@
 """Describes the stored form of an ``Actor`` class as JSON: its *shape*. No I/O.
 
 A shape has the ``version`` of the class, the type of its ``state``, the parameters of the ``methods`` that a reminder
-could call, and the ``classes`` to which these refer. It has no default values and no module names. A type is one of::
+could call, and the ``classes`` to which these refer. ``"hook": false`` marks a version above 1 without an
+``upgrade_state``. A shape has no default values and no module names. A type is one of::
 
     "int"    {"list": T}    {"set": T}    {"tuple": [T, …]}    {"dict": [K, V]}
     {"union": [T, …]}    {"literal": [1, "a"]}    {"class": "key in classes"}
@@ -24,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, Union, get_arg
 import betterproto2
 
 from orbit_net._cluster.actors.actor_type import name_of
-from orbit_net._cluster.actors.durable.classes import is_message, stored_names
+from orbit_net._cluster.actors.durable.classes import is_message, required_keys, stored_names
 from orbit_net._cluster.actors.durable.scalars import SCALARS
 from orbit_net._cluster.actors.durable.schema import state_type_of
 from orbit_net._rpc.codec.fields import fields_of
@@ -64,7 +65,8 @@ def shape_of(schema: ActorSchema) -> ActorShape:
             except ConfigurationError:  # a private method that no reminder can call
                 continue
             methods[name] = describer.parameters(parameters.function, parameters.signature)
-    return {"version": schema.version, "state": state, "methods": methods, "classes": describer.classes}
+    shape = {"version": schema.version, "state": state, "methods": methods, "classes": describer.classes}
+    return shape if schema.has_hook or schema.version == 1 else shape | {"hook": False}
 
 
 def state_part(shape: ActorShape) -> Any:
@@ -170,7 +172,7 @@ class _Describer:
             required = {name: name not in kind._field_defaults for name in names}
             positions = {name: position for position, name in enumerate(names)}
         else:
-            form, required = "TypedDict", {name: name in kind.__required_keys__ for name in hints}
+            form, required = "TypedDict", dict.fromkeys(hints, False) | dict.fromkeys(required_keys(kind), True)
         fields = {
             stored: _field(self.type(hints.get(name, Any)), position=positions.get(name), required=required[name])
             for stored, name in sorted((stored, name) for name, stored in stored_names(kind, required).items())

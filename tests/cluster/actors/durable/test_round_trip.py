@@ -7,7 +7,7 @@ from enum import Enum, IntEnum, StrEnum
 from functools import reduce
 from operator import or_
 from random import Random
-from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -28,6 +28,12 @@ Color, Level, Digit = StrEnum("Color", "red"), IntEnum("Level", "LOW"), Enum("Di
 Left, Right = (NamedTuple(name, [("x", int)]) for name in ("Left", "Right"))
 Up, Down = (make_dataclass(name, [("x", int)], frozen=True) for name in ("Up", "Down"))
 Count, Ratio = TypedDict("Count", {"x": int}), TypedDict("Ratio", {"x": float})
+
+
+class Sparse(TypedDict):
+    x: "int"
+    y: "NotRequired[int]"
+
 
 TEXTS = ["red", "1", "true", "null", "2027-01-01", "$type", "$value", "is", "items", ".x", "x", "Up", "as str", "tuple"]
 HASHABLE = {
@@ -162,6 +168,13 @@ def test_value_that_would_change_is_not_saved(annotation, value, reason):
     kind = holder(annotation)
     with pytest.raises(Mismatch, match=rf"state\.value\[0\].*{reason}"):
         StateCodec(kind, "Box").write(kind([value]))
+
+
+def test_key_that_a_string_annotation_marks_as_not_required_may_be_missing():
+    codec = StateCodec(kind := holder(Sparse), "Box")
+    assert codec.read(codec.write(kind([{"x": 1}]))).value == [{"x": 1}]
+    with pytest.raises(Mismatch, match="'x' of Sparse is missing"):
+        codec.write(kind([{"y": 1}]))
 
 
 def test_subclass_without_an_annotation_is_saved_as_the_equal_json_value_as_in_0_3_0():

@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import make_dataclass
+from datetime import date
 from enum import Enum
 from typing import Annotated
 
@@ -66,7 +67,7 @@ async def test_renamed_field_is_refused_unless_it_keeps_its_stored_name(actor_cl
     )
     cluster = await actor_cluster(first)
     await run(cluster.actor(first), lambda self: setattr(self.state, "credit", 100))
-    with pytest.raises(ConfigurationError, match=r"state\.credit: .* state\.balance would be the default.*stored_as"):
+    with pytest.raises(ConfigurationError, match=r"state\.credit: .* state\.balance would be the default.*as\(.credit"):
         await cluster.restart(renamed)
     await cluster.restart(marked)
     await run(cluster.actor(marked), lambda self: setattr(self.state, "balance", self.state.balance + 5))
@@ -109,6 +110,25 @@ async def test_raised_schema_version_is_trusted(actor_cluster):
     await ship(cluster)
     await cluster.restart(new)
     assert await progress(cluster, new) == "SHIPPED"
+    with pytest.raises(ConfigurationError, match=r"upgrade_state is deleted .* read as PACKED"):
+        await cluster.restart(order("NEW PAID PACKED SHIPPED", schema_version=2))
+
+
+@pytest.mark.parametrize(
+    ("hook", "cause"),
+    [
+        (classmethod(lambda cls, data, version: None), "upgrade_state returned None for version 1"),
+        (lambda cls, data, version: data, "upgrade_state must be a @classmethod"),
+        (classmethod(lambda cls, data, version: {"due": date.min}), "expected date string, got date"),
+        (classmethod(lambda cls, data, version: {"size": 2**53 + 1}), "too many digits for a float"),
+    ],
+)
+async def test_mistake_in_the_upgrade_hook_is_named(actor_cluster, hook, cause):
+    new = order("NEW", ("due", date, date.min), ("size", float, 0.0), schema_version=2, upgrade_state=hook)
+    await ship(cluster := await actor_cluster(OLD))
+    await cluster.restart(new)
+    with pytest.raises(InvocationFailed, match=cause):
+        await progress(cluster, new)
 
 
 async def test_accepted_change_stays_accepted_and_covers_no_other(actor_cluster, store):
