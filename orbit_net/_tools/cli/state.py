@@ -18,6 +18,7 @@ from orbit_net._tools.cli import state_actors, state_schemas
 from orbit_net._tools.cli.backup_files import ConfigFile
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
+from orbit_net.errors import StorageError
 from orbit_net.node import NodeConfig
 
 _NOTICE: Final = 1.5
@@ -125,4 +126,10 @@ def _accept_change(actor_type: str, code: str, config: Path | None, file: Path |
                 raise CommandError(f"{store.backend.name} has no schema of {actor_type}")
             return store.backend.name
 
-    return anyio.run(run)
+    try:
+        return anyio.run(run)
+    except StorageError as error:
+        if store_kind(settings) is not StoreKind.KEYSPACE:
+            raise
+        advice = "the key space needs a majority of its nodes; if none starts, run them without MODULE:OBJECT"
+        raise CommandError(f"{error}; {advice}") from error

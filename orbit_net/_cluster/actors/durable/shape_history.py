@@ -23,7 +23,7 @@ FORMAT: Final = 1
 MAX_BYTES: Final = 512 * 1_024
 MAX_SHAPES: Final = 64
 _MAX_APPROVED: Final = 16
-_RENAMES: Final = ("renamed", "renamed-proto")
+_OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted")
 
 
 class Entry(NamedTuple):
@@ -105,7 +105,9 @@ class History:
         result = []
         for index, (old, accepted) in enumerate(self.entries):
             found = [
-                one for one in changes[index] if one.rule not in _RENAMES or (index in recent and not is_rollback(one))
+                one
+                for one in changes[index]
+                if one.rule not in _OF_ONE_DEPLOYMENT or (index in recent and not is_rollback(one))
             ]
             if any(one.shape["version"] > old["version"] and "hook" not in one.shape for one in self.entries):
                 found = [one._replace(rule="hook") if one.rule == "unconverted" else one for one in found]

@@ -48,6 +48,11 @@ RULES: Final = {
     "parameter": Rule(
         _WARNING, "a reminder's parameter gets another name", "if it has a new meaning, add another method instead"
     ),
+    "trusted": Rule(
+        _WARNING,
+        "schema_version is raised, for a change that would stop the node",
+        "none, if upgrade_state converts this value",
+    ),
     "unconverted": Rule(
         _WARNING,
         "schema_version is raised without upgrade_state, for a change that would stop the node",
@@ -73,7 +78,7 @@ RULES: Final = {
     ),
     "enum": Rule(
         _ERROR,
-        "a stored enum value gets another name",
+        "a stored enum value gets another member",
         "give each member its old value; to rename one, keep its old name as an alias",
     ),
     "retyped": Rule(_ERROR, "a new type reads the stored values as something else", _CONVERT),
@@ -111,18 +116,19 @@ class Finding(NamedTuple):
 def compare(old: ActorShape, new: ActorShape) -> list[Finding]:
     """Return the changes that concern values which were stored as ``old`` and are read as ``new``.
 
-    A raised version is trusted for the state, with warnings if it has no hook. It is not trusted for reminders, which
-    ``upgrade_state`` does not see.
+    A raised version turns errors into warnings, except for reminders, which ``upgrade_state`` does not see.
     """
     found: list[Finding] = []
     if old["version"] > new["version"]:
         found.append(Finding("newer", "state", f"each actor that was saved with version {old['version']} fails"))
-    elif old["version"] == new["version"] or "hook" in new:
+    else:
         comparison = _Comparison(old, new)
         found += comparison.types(old["state"], new["state"], "state")
         found += comparison.renames()
-        if old["version"] < new["version"]:
+        if old["version"] < new["version"] and "hook" in new:
             found = [one._replace(rule="unconverted") if one.verdict is _ERROR else one for one in found]
+        elif old["version"] < new["version"]:
+            found = [one._replace(rule="trusted") for one in found if one.verdict is _ERROR]
     for method, parameters in sorted(old["methods"].items()):
         if method in new["methods"]:
             comparison = _Comparison(old, new)

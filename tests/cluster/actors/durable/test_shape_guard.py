@@ -104,12 +104,14 @@ async def test_running_node_records_its_schema_again_once_it_may_have_saved_in_i
         await new.restart()
 
 
-async def test_raised_schema_version_is_trusted(actor_cluster):
+async def test_raised_schema_version_is_trusted_with_one_warning_while_its_hook_stays(actor_cluster, caplog):
     hook = classmethod(lambda cls, data, version: {"progress": 4})
     cluster, new = await actor_cluster(OLD), order("NEW PAID PACKED SHIPPED", schema_version=2, upgrade_state=hook)
     await ship(cluster)
     await cluster.restart(new)
     assert await progress(cluster, new) == "SHIPPED"
+    await cluster.restart()
+    assert caplog.text.count("would be read as PACKED. Remedy: none, if upgrade_state converts") == 1
     with pytest.raises(ConfigurationError, match=r"upgrade_state is deleted .* read as PACKED"):
         await cluster.restart(order("NEW PAID PACKED SHIPPED", schema_version=2))
 

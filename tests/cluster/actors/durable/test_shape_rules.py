@@ -194,7 +194,7 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     async def swapped(self, fee: int, amount: int) -> None: ...
     async def renamed(self, total: int, fee: int, note: str = "") -> None: ...
 
-    assert rules(shape(str), shape(bytes, schema_version=2, upgrade_state=classmethod(max))) == []
+    assert rules(shape(str), shape(bytes, schema_version=2, upgrade_state=classmethod(max))) == ["trusted"]
     assert rules(shape(str), shape(bytes, schema_version=2)) == ["unconverted"]
     assert rules(shape(str, schema_version=2), shape(bytes)) == ["newer"]
     assert rules(shape(str, _pay=old), shape(str, _pay=swapped, schema_version=2)) == ["shifted"]
