@@ -174,6 +174,8 @@ class ActorNode(Openable):
             from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415 - plain actors need none
 
             self._registry = Registry(self, self._tasks, self._links.timers, self._random, self._deliver_late)
+            if self._lookup.leased:
+                self._registry.host.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
         return self._registry
 
     @property

@@ -90,6 +90,8 @@ class Host:
         self.redeliver = redeliver
         self.clock: Callable[[], float] = time.time
         """Returns seconds since the epoch."""
+        self.is_placed: Callable[[AddressableReference], bool] = lambda _: True
+        """Returns whether an actor's owner is known without a request to the directory."""
         self.durable_types: set[str] = set()
         self.shapes = ShapeGuard()
         self.reminders = ReminderPoller(self)

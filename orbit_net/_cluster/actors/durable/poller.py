@@ -37,6 +37,8 @@ _MAX_BACKLOGS: Final = 8
 """Maximum waiting cohorts of one actor type."""
 _SLOW: Final = 0.25
 """Seconds after which an invocation counts as slow."""
+_MAX_LAG: Final = 0.1
+"""Seconds by which a timer may be late before the event loop counts as overloaded."""
 _GAP: Final = 0.01
 """Minimum seconds between two reads of the index."""
 _MARK_INTERVAL: Final = 10.0
@@ -293,21 +295,35 @@ class ReminderPoller:
         self._host.start_soon(self._wake, actor, reference, self._budget.acquire(cohort))
 
     async def _wake(self, actor: str, reference: AddressableReference, permit: Permit) -> None:
-        cancel_timer = self._host.call_later(_SLOW, partial(self._mark_slow, reference, permit))
+        host, budget = self._host, self._budget
+
+        def check(due: float) -> None:
+            """Let a slow invocation make way for the next, unless it is waiting for the CPU or the directory."""
+            nonlocal cancel_timer
+            now, is_local = anyio.current_time(), host.node.actors.hosts(reference)
+            if now - due > _MAX_LAG:
+                budget.narrow()
+            elif is_local or host.is_placed(reference):
+                budget.mark_slow(permit, is_local=is_local)
+                budget.widen()
+                self._freed.set()
+                return
+            cancel_timer = host.call_later(_SLOW, partial(check, now + _SLOW))
+
+        due = anyio.current_time() + _SLOW
+        cancel_timer = host.call_later(_SLOW, partial(check, due))
         try:
             if not await self._invoke(actor, reference):
                 self._failed[actor] = anyio.current_time() + _RETRY
                 self._poll_in(_RETRY)
+            elif anyio.current_time() < due:
+                budget.widen()
         finally:
             cancel_timer()
             if self._waking.pop(actor):
                 self._poll_in(10 * _GAP)
-            self._budget.release(permit)
+            budget.release(permit)
             self._freed.set()
-
-    def _mark_slow(self, reference: AddressableReference, permit: Permit) -> None:
-        self._budget.mark_slow(permit, is_local=self._host.node.actors.hosts(reference))
-        self._freed.set()
 
     async def _invoke(self, actor: str, reference: AddressableReference) -> bool:
         """Have an actor fire its due reminders, and return whether it responded."""

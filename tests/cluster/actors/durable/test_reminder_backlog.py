@@ -61,7 +61,8 @@ class FakeHost:
         )
         self.start_soon, self.poller = tasks.start_soon, ReminderPoller(self)
         self.takes, self.late, self.calls, self.broken = {}, {}, Counter(), set()
-        self.running = self.most_running = 0
+        self.running = self.most_running = self.lag = 0
+        self.is_placed = lambda _: True
         self._start, self._timers = anyio.current_time(), {}
         tasks.start_soon(self.poller.run, self.store)
 
@@ -81,7 +82,7 @@ class FakeHost:
         return lambda: functions.pop(function, None)
 
     async def _expire(self, when):
-        await anyio.sleep_until(when)
+        await anyio.sleep_until(when + self.lag)
         for function in list(self._timers.pop(when)):
             function()
 
@@ -125,6 +126,22 @@ async def test_large_backlog_is_bounded_is_not_reread_and_delays_no_later_remind
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("cause", ["cpu", "directory"])
+async def test_reminders_that_wait_for_an_overloaded_node_or_directory_make_way_for_no_more(virtual_time, cause):
+    async with anyio.create_task_group() as tasks:
+        host = FakeHost(tasks, is_local=False)
+        host.lag, host.is_placed = 0.2 * (cause == "cpu"), lambda _: cause != "directory"
+        for number in range(500):
+            host.add(f"Slow/{number}", -60, takes=5)
+        await anyio.sleep(8)
+        assert (host.most_running, host.running) == (64, 4 if cause == "cpu" else 64)
+        host.lag, host.is_placed = 0, lambda _: True
+        await anyio.sleep(3)
+        assert len(host.late) == 500
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("interval", [1, 1e9])
 async def test_every_reminder_of_a_backlog_fires_once_despite_failures(virtual_time, interval):
     async with anyio.create_task_group() as tasks:
@@ -161,6 +178,8 @@ def fill(budget, cohort, *, is_local):
 
 def test_starting_invocations_of_one_cohort_leave_capacity_for_the_next():
     budget, started = Budget(), Counter()
+    for _ in range(1_000):
+        budget.widen()
     for second in range(1, 30):
         while budget.admits(cohort := Cohort(f"Type{second}", second)):
             started[second] += 1
