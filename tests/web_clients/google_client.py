@@ -13,8 +13,8 @@ from google.cloud.firestore_v1.services.firestore import FirestoreClient
 from google.cloud.secretmanager_v1 import SecretManagerServiceClient
 from google.protobuf import descriptor_pb2, json_format
 
-# The routes of ListDocuments hide that of GetDocument. The others have no REST form, or belong to other services.
-SKIPPED = re.compile(r"ListDocuments|Listen|Write|.*(Operation|Location)s?")
+# These stream their requests, so the clients have no REST form of them.
+SKIPPED = ("Listen", "Write")
 VALUES = {
     "pageSize": 7,
     "filter": "a+b & ä",
@@ -33,10 +33,16 @@ def methods():
     for cls in (SecretManagerServiceClient, FirestoreClient):
         transport = cls.get_transport_class("rest")
         for name in (each[5:] for each in dir(transport) if each.startswith("_Base")):
-            if not SKIPPED.fullmatch(name):
+            if name not in SKIPPED:
                 function = getattr(cls, re.sub(r"\B(?=[A-Z])", "_", name).lower())
                 request = typing.get_args(function.__annotations__["request"])[0]
-                yield cls, name, function, request, getattr(transport, f"_Base{name}")._get_http_options()
+                yield (
+                    cls,
+                    f"{cls.__name__}{name}",
+                    function,
+                    request,
+                    getattr(transport, f"_Base{name}")._get_http_options(),
+                )
 
 
 def plain(request):
@@ -80,11 +86,11 @@ def call(url):
     for cls, name, function, request, routes in methods():
         for route in routes:
             message = json_format.ParseDict(VALUES, plain(request)(), ignore_unknown_fields=True)
-            if name == "UpdateSecret":
+            if name.endswith("UpdateSecret"):
                 message.update_mask.paths.append("expire_time")
             for path, pattern in re.findall(r"\{([\w.]+)=?(.*?)\}", route["uri"]):
                 outer, _, field = path.rpartition(".")
-                value = (pattern or "*").replace("**", "b/c").replace("*", "a")
+                value = (pattern or "*").replace("**", "b/c/d").replace("*", "a")
                 setattr(getattr(message, outer) if outer else message, field, value)
             reply = function(
                 connect(cls, url), request.wrap(message) if hasattr(request, "pb") else message, retry=None

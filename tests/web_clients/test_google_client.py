@@ -25,8 +25,10 @@ class Recorder:
         self.requests.append([method.name, json_format.MessageToDict(await stream.recv_message())])
         if code := stream.metadata.get("fail"):
             current_call().abort(Status[code], "geht nicht, ä", [ErrorInfo(reason="TEST")])
+        # The clients reject an unknown field in a list of locations or operations.
+        name = None if method.name.endswith(("ListLocations", "ListOperations")) else method.name
         for _ in range(1 + method.server_streaming):
-            await stream.send_message(self.classes["Reply"](name=method.name))
+            await stream.send_message(self.classes["Reply"](name=name))
 
     def __mapping__(self):
         return {
@@ -50,7 +52,9 @@ def files(tmp_path_factory):
 async def test_every_binding_delivers_the_request_to_its_method(files):
     recorder = Recorder(files)
     assert await run_against(Server([recorder], web=True), *CLIENT, "call") == recorder.requests
-    assert len(recorder.requests) > 50
+    reached = {name for name, _ in recorder.requests}
+    assert reached == {each.name for each in files[-1].service[0].method}
+    assert {"FirestoreClientGetDocument", "FirestoreClientListDocuments", "FirestoreClientGetOperation"} < reached
 
 
 async def test_errors_keep_their_status_message_and_details(files):

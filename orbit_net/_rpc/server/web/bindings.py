@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.codec.descriptor import IDEMPOTENT
@@ -11,7 +12,7 @@ from orbit_net._rpc.server.web.http_body import is_upload
 from orbit_net._rpc.server.web.masks import Update, update_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from orbit_net._rpc.codec.descriptor import HttpRule
     from orbit_net._rpc.server.web.schema import ApiSchema, Field, Method
@@ -72,26 +73,52 @@ class Binding:
             return self.http_method in ("GET", http_method) or (self.http_method == "*" and self.method.is_safe)
         return self.http_method in (http_method, "*")
 
-    @property
-    def shape(self) -> tuple[str, ...]:
-        """The segments, in a form that is equal for templates that match the same paths: ``*/**`` becomes ``**/*``."""
-        return tuple(re.sub(r"((?:/\*)+)(/\*\*)", r"\2\1", "/".join(("", *self.segments))).split("/")[1:])
 
-    @property
-    def rank(self) -> tuple[bool, list[int], bool, bool]:
-        """The sort key that puts the more specific of two matching routes first."""
-        kinds = [WILDCARDS.index(each) + 1 if each in WILDCARDS else 0 for each in self.shape]
-        if "**" in self.segments:
-            # The segments after ** are aligned with the end of the path, and are compared from there.
-            at = self.shape.index("**")
-            kinds = [*kinds[: at + 1], *reversed(kinds[at:])]
-        return not self.verb, kinds, self.http_method == "*", self.http_method != "HEAD"
+def ranked(bindings: Iterable[Binding]) -> list[Binding]:
+    """Return routes in the order in which to try them, which is that of Envoy's gRPC-JSON transcoder.
+
+    A route with a verb comes first. Then segments are compared from the left: a literal, before ``*``, before ``**``.
+    A route that shares paths with another after ``**`` gets a pattern for its own share.
+    """
+    routes = {(each.http_method, each.verb, each.segments): each for each in bindings}
+    keyed = []
+    for binding in routes.values():
+        order = [WILDCARDS.index(each) + 1 if each in WILDCARDS else 0 for each in binding.segments]
+        pattern = binding.pattern
+        if "**" in binding.segments:
+            at = binding.segments.index("**") + 1
+            order[at:], share = _after_double_star(binding, at, order[at:], routes)
+            pattern = re.compile(pattern.pattern.replace(_PATTERNS["**"], share))
+        key = not binding.verb, order, binding.http_method == "*", binding.http_method != "HEAD"
+        keyed.append((key, replace(binding, pattern=pattern)))
+    return [binding for _, binding in sorted(keyed, key=itemgetter(0))]
 
 
-def matches(ranked: Iterable[Binding], path: str) -> Iterator[tuple[Binding, Sequence[str]]]:
-    """Yield the routes of a raw path for any HTTP method, each with the raw text of its variables."""
+def _after_double_star(
+    binding: Binding, at: int, kinds: list[int], routes: Mapping[tuple[str, str, tuple[str, ...]], Binding]
+) -> tuple[list[int], str]:
+    """Return the sort key of the segments that follow ``**``, from ``at`` on, and the pattern of the ``**``."""
+    head, tail = binding.segments[:at], binding.segments[at:]
+
+    def route(segments: tuple[str, ...]) -> Binding | None:
+        return routes.get((binding.http_method, binding.verb, segments))
+
+    if 0 in kinds:
+        # files/**/versions comes before files/**, but leaves it files/versions. Tails are aligned with the path's end.
+        shorter = (tail[start:] for start in range(1, len(tail) + 1) if "*" not in tail[start:])
+        return [*reversed(kinds), 2], "/.*" if any(route(head + each) for each in shorter) else _PATTERNS["**"]
+    # Firestore gets docs/*/**, and lists docs/* and docs/*/**/*. Collections and resources alternate (AIP-122), so
+    # the method of docs/* gets every second length.
+    if tail == ("*",) and route(head) and (top := route(head[:-1])) and top.method is binding.method:
+        return [2], "/[^/]+(?:/[^/]+/[^/]+)*"
+    # Google's grammar has no wildcard after **, so such a route takes nothing from one that ends there.
+    return [3, len(tail)], _PATTERNS["**"]
+
+
+def matches(routes: Iterable[Binding], path: str) -> Iterator[tuple[Binding, Sequence[str]]]:
+    """Yield the :func:`ranked` routes of a raw path for any HTTP method, each with the raw text of its variables."""
     path, verb = _normalized(path), ""
-    for binding in ranked:
+    for binding in routes:
         # DELETE /books/1:archive has the wrong HTTP method. It does not delete a book called "1:archive".
         if verb and not binding.verb:
             return
@@ -118,7 +145,7 @@ def bindings_of(
     The first has those that are invalid or declared twice, the second those that others hide. Methods that stream
     their requests have routes only for uploads, which give way to an equal route of another kind of method.
     """
-    found = {(each.http_method, each.shape, each.verb): each for each in known}
+    found = {(each.http_method, each.segments, each.verb): each for each in known}
     declared: set[tuple[str, str]] = set()
     errors: list[str] = []
     hidden: list[str] = []
@@ -134,18 +161,19 @@ def bindings_of(
                 continue
             if method.client_streaming and not is_upload(binding):
                 continue
-            key, spelling = (binding.http_method, binding.shape, binding.verb), _without_variables(rule)
+            key, spelling = (binding.http_method, binding.segments, binding.verb), _without_variables(rule)
             if (other := found.setdefault(key, binding)) is not binding:
                 found[key], loser = sorted((other, binding), key=lambda each: each.method.client_streaming)
                 text = f"{loser.method.name}: {found[key].method.name} already has the route {' '.join(_route(rule))}"
                 (errors if spelling in declared and not method.client_streaming else hidden).append(text)
             if not method.client_streaming:
                 declared.add(spelling)
-    for key, binding in list(found.items()):
-        if winners := _shadowing(binding, found.values()):
+    routes = ranked(found.values())
+    for binding in routes:
+        if winners := _shadowing(binding, routes):
             route = f"{binding.http_method} /{'/'.join(binding.segments)}{binding.verb}"
             hidden.append(f"{binding.method.name}: every request for {route} goes to {' or '.join(sorted(winners))}")
-            del found[key]
+            del found[binding.http_method, binding.segments, binding.verb]
     return list(found.values()), errors, hidden
 
 
@@ -154,16 +182,16 @@ def _without_variables(rule: HttpRule) -> tuple[str, str]:
     return http_method, _PART.sub(lambda part: f"/{part[1] or part[3] or '*'}", template)
 
 
-def _shadowing(binding: Binding, bindings: Iterable[Binding]) -> set[str]:
-    """Return the methods whose more specific routes together take all paths of a route; none if it is reachable."""
+def _shadowing(binding: Binding, routes: Iterable[Binding]) -> set[str]:
+    """Return the methods whose earlier routes together take all paths of a route; none if it is reachable."""
     if "**" not in binding.segments:
         return set()
-    similar = (each for each in bindings if (each.http_method, each.verb) == (binding.http_method, binding.verb))
-    ranked, winners = sorted(similar, key=lambda each: each.rank), set()
+    similar = [each for each in routes if (each.http_method, each.verb) == (binding.http_method, binding.verb)]
+    winners = set()
     # Only a wildcard matches the segment "*", so one path of each length stands for all.
-    for count in range(max(len(each.segments) for each in ranked) + 2):
+    for count in range(max(len(each.segments) for each in similar) + 2):
         path = "/".join(("", *binding.segments)).replace("/**", "/*" * count) or "/"
-        winner, _ = next(matches(ranked, path + binding.verb))
+        winner, _ = next(matches(similar, path + binding.verb))
         if winner is binding:
             return set()
         winners.add(winner.method.name)

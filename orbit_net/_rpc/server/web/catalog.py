@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._rpc.codec.descriptor import MethodOptions
 from orbit_net._rpc.codec.json_codec import dump_json, has_json
 from orbit_net._rpc.server.descriptors import described_files
-from orbit_net._rpc.server.web.bindings import bindings_of
+from orbit_net._rpc.server.web.bindings import bindings_of, ranked
 from orbit_net._rpc.server.web.schema import ApiSchema, Method
 from orbit_net._rpc.server.web.settings import is_closed
 from orbit_net.errors import DecodeError
@@ -58,7 +58,7 @@ class Catalog:
 
     @property
     def bindings(self) -> Sequence[Binding]:
-        """The REST routes, the most specific first."""
+        """The REST routes, in the order in which to try them."""
         self._update()
         return self._ranked
 
@@ -102,7 +102,7 @@ class Catalog:
         ]
         self._methods += methods
         self._declared, errors, hidden = bindings_of(self.schema, methods, self._declared)
-        self._ranked = sorted(self._declared, key=lambda binding: binding.rank)
+        self._ranked = ranked(self._declared)
         self._document = None
         for error in errors + hidden:
             _log.error("ignoring an invalid google.api.http route of %s", error)

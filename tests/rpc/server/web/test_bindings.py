@@ -1,51 +1,66 @@
 """The precedence of REST routes, and routes that cannot be told apart."""
 
 import json
-from itertools import permutations, product
+from itertools import permutations
 
 import pytest
 
 from orbit_net._rpc.codec.descriptor import HttpRule, MethodOptions
-from orbit_net._rpc.server.web.bindings import bindings_of, matches
+from orbit_net._rpc.server.web.bindings import bindings_of, matches, ranked
 from orbit_net._rpc.server.web.schema import ApiSchema, Method
 from orbit_net.cli import main
 
 
+def rule(first, *more):
+    return HttpRule(get=first, additional_bindings=list(map(rule, more)))
+
+
 def routes(*templates):
-    options = (MethodOptions(http=HttpRule(get=each)) for each in templates)
+    options = (MethodOptions(http=rule(*each.split())) for each in templates)
     methods = [Method(f"/S/M{index}", "", "", False, False, each) for index, each in enumerate(options)]
     found, errors, hidden = bindings_of(ApiSchema(), methods)
-    return sorted(found, key=lambda each: each.rank), errors + hidden
+    return ranked(found), errors + hidden
 
 
-def paths_of(segments, longest):
-    return ["/" + "/".join(each) for size in range(1, longest + 1) for each in product(segments, repeat=size)]
-
-
-def test_a_route_whose_paths_are_a_subset_of_anothers_comes_first():
-    found = [routes(f"/v{each}")[0][0] for each in paths_of(["a", "*", "**"], 4) if each.count("**") < 2]
-    paths = ["/v", *(f"/v{each}" for each in paths_of("ab", 6))]
-    described = [(each.shape, each.rank, set(filter(each.pattern.fullmatch, paths))) for each in found]
-    for (shape, rank, matched), (other, other_rank, other_matched) in permutations(described, 2):
-        assert (shape == other) == (matched == other_matched)
-        assert rank < other_rank or not matched < other_matched, (shape, other)
+def chosen(found, path):
+    return next((int(binding.method.path[4:]) for binding, _ in matches(found, path)), None)
 
 
 @pytest.mark.parametrize(
-    ("path", "expected"),
+    ("templates", "paths"),
     [
-        ("/f/a/b/versions", ["S.M1", "S.M0"]),
-        ("/f/%76ersions", ["S.M1", "S.M0"]),
-        ("/f/a:do", ["S.M2"]),
-        ("/f/a:b", ["S.M0"]),
+        # From the left: a literal, then *, then **.
+        (["/a/b/*", "/a/*/c", "/a/**", "/*/b/c"], {"/a/b/c": 0, "/a/x/c": 1, "/a/x/x": 2, "/a": 2, "/x/b/c": 3}),
+        (["/a", "/a/*/b/**", "/a/**/c"], {"/a": 0, "/a/x/b/c": 1, "/a/x/y/c": 2}),
+        # The longest literal tail that leaves ** a segment.
+        (["/f/**", "/f/**/v", "/f/**/w/v"], {"/f/a/b/v": 1, "/f/a/%76": 1, "/f/a/w/v": 2, "/f/w/v": 1, "/f/v": 0}),
+        (["/f/**/v"], {"/f/v": 0, "/f/a/v": 0}),
+        (["/f/**", "/f/**/v/*"], {"/f/a/v/1": 1, "/f/v/1": 0, "/f/a/b/1": 0}),
+        (["/f/**", "/f/*", "/f/**:do"], {"/f/a:do": 2, "/f/a:b": 1}),
     ],
 )
-def test_literals_and_verbs_after_a_double_star_win(path, expected):
-    ranked, _ = routes("/f/**", "/f/**/versions", "/f/**:do")
-    assert [binding.method.name for binding, _ in matches(ranked, path)] == expected
+def test_the_route_that_envoy_prefers_wins_in_any_order_of_declaration(templates, paths):
+    for order in permutations(templates):
+        found, errors = routes(*order)
+        assert not errors
+        assert {path: templates.index(order[chosen(found, path)]) for path in paths} == paths
 
 
-@pytest.mark.parametrize("templates", [("/a/*/**", "/a/**/*"), ("/a", "/a/**", "/a/**/*"), ("/a", "/%61")])
+def test_collections_and_resources_alternate_below_a_top_level_collection():
+    nested, top = "/d/*/**/*", "/d/*"
+    paths = ["/d" + "/x" * size for size in range(1, 7)]
+    found, errors = routes("/d/*/**", f"{nested} {top}")
+    assert ([chosen(found, path) for path in paths], errors) == ([1, 0, 1, 0, 1, 0], [])
+    found, errors = routes(f"{nested} {top}")
+    assert ([chosen(found, path) for path in paths], errors) == ([0] * 6, [])
+    found, [error] = routes("/d/*/**", nested, top)
+    assert ([chosen(found, path) for path in paths], error[:5]) == ([2, 0, 0, 0, 0, 0], "S.M1:")
+
+
+@pytest.mark.parametrize(
+    "templates",
+    [("/a/*/**", "/a/**/*"), ("/a/*/**", "/a/**/b"), ("/a/**", "/a/**/*"), ("/a", "/a/**", "/a/*/**"), ("/a", "/%61")],
+)
 def test_a_route_that_no_request_reaches_is_reported_and_left_out(templates):
     found, [error] = routes(*templates)
     assert error.startswith("S.M1: ")
@@ -69,7 +84,7 @@ def test_gen_warns_of_routes_that_cannot_be_told_apart_and_fails_with_openapi(tm
 @pytest.mark.parametrize(
     "templates",
     [
-        {"Hidden(M)": "/{a=docs/*/**}", "Nested(M)": "/{a=docs/*/**}/{b}", "Top(M)": "/{a=docs}/{b}"},
+        {"One(M)": "/{a=docs/*/**}", "Hidden(M)": "/{a=docs/*/**}/{b}", "Top(M)": "/{a=docs}/{b}"},
         {"One(M)": "/a/*/**", "Hidden(M)": "/a/**/*"},
         {"One(M)": "/a", "Hidden(M)": "/%61"},
         {"One(M)": "/a", "Hidden(stream M)": "/a"},
