@@ -239,6 +239,7 @@ class WebSection(_Section):
     docs_path: str = key(UrlPath(), "the path at which to serve the API page, such as `/docs`", "")
     json_defaults: bool = key(Flag(), "write fields that have their default value", default=False)
     json_proto_names: bool = key(Flag(), "write `display_name` instead of `displayName`", default=False)
+    json_strict: bool = key(Flag(), "reject unknown fields, enum names and query parameters", default=False)
     trusted_proxies: tuple[str, ...] = key(Listing(Text()), "the IP addresses or networks of reverse proxies", ())
     access_log: bool = key(Flag(), "log each web request", default=False)
     event_keepalive: float = key(Span(), "time between the keep-alives of an idle event stream", 15.0)

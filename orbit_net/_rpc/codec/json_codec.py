@@ -40,13 +40,17 @@ def has_json(message_type: Any) -> bool:
 class WebJsonCodec:
     """Reads and writes ProtoJSON. Unknown fields are ignored, as in the binary format, so that schemas can evolve.
 
-    ``max_elements`` bounds the values of one message, and with that the CPU time of decoding it.
+    ``max_elements`` bounds the values of one message, and with that the CPU time of decoding it. With ``strict``, an
+    unknown field or enum name is an error.
     """
 
     __content_subtype__ = "json"
 
-    def __init__(self, max_elements: int, *, defaults: bool = False, proto_names: bool = False) -> None:
+    def __init__(
+        self, max_elements: int, *, defaults: bool = False, proto_names: bool = False, strict: bool = False
+    ) -> None:
         self.proto_names = proto_names
+        self._strict = strict
         self._options = {"defaults": defaults, "proto_names": proto_names}
         self._max_elements = max_elements
         self._writers: dict[Any, Callable[[Any], Any]] = {}
@@ -82,7 +86,7 @@ class WebJsonCodec:
             value = load_json(message_type, data.removeprefix(BOM_UTF8).decode())
             if amend is not None:
                 value = amend(value)
-            return from_loaded(message_type, value, foreign=not _is_compilable(message_type))
+            return from_loaded(message_type, value, foreign=not _is_compilable(message_type), strict=self._strict)
         except ElementLimitError:
             raise
         except UnicodeDecodeError as error:

@@ -62,9 +62,9 @@ def from_json(cls: Any, text: str | bytes, *, ignore_unknown: bool = False) -> A
     return _read(cls, load_json(cls, text), _LENIENT if ignore_unknown else _STRICT)
 
 
-def from_loaded(cls: Any, value: Any, *, foreign: bool = False) -> Any:
-    """Return the message of a value from :func:`load_json`, ignoring unknown fields. Raises :class:`DecodeError`."""
-    return _read(cls, value, _LENIENT, foreign=foreign)
+def from_loaded(cls: Any, value: Any, *, foreign: bool, strict: bool) -> Any:
+    """Return the message of a value from :func:`load_json`. Raises :class:`DecodeError` with the path of the field."""
+    return _read(cls, value, _STRICT if strict else _LENIENT, foreign=foreign)
 
 
 def load_json(cls: Any, text: str | bytes) -> Any:

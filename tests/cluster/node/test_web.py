@@ -69,4 +69,5 @@ async def test_web_clients_reach_internal_services_only_if_they_are_listed(named
 
 def test_web_section_passes_its_json_proxy_and_log_keys_to_the_server():
     keys = {"json_defaults": True, "json_proto_names": True, "access_log": True, "trusted_proxies": ["127.0.0.0/8"]}
+    keys["json_strict"] = True
     assert load(web={"enabled": True, "event_keepalive": "2s", **keys}).web == WebSettings(event_keepalive=2, **keys)

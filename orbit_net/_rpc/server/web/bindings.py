@@ -64,6 +64,11 @@ class Binding:
     update: Update | None
     is_main: bool
 
+    @property
+    def takes_query(self) -> bool:
+        """Whether query parameters set fields. With ``body: "*"`` they do not."""
+        return self.body is not None or not self.has_body
+
     def allows(self, http_method: str) -> bool:
         """Return whether a request with this HTTP method may use the route."""
         if http_method == "HEAD" and self.method.server_streaming:

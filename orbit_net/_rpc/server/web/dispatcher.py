@@ -23,6 +23,7 @@ from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, ne
 from orbit_net._rpc.server.web.exchange import Request
 from orbit_net._rpc.server.web.http2 import Http2Exchange
 from orbit_net._rpc.server.web.http_body import HttpBodyCodec, is_download, is_upload
+from orbit_net._rpc.server.web.parameters import system_parameters
 from orbit_net._rpc.server.web.plain import ConnectUnary, Download, EventStream, JsonArray, Uncompressed
 from orbit_net._rpc.server.web.protocols import (
     Connect,
@@ -130,6 +131,7 @@ class Dispatcher:
                 elements or default_codec(self._limits.receive_limit).max_elements,
                 defaults=settings.json_defaults,
                 proto_names=settings.json_proto_names,
+                strict=settings.json_strict,
             )
         self._formats = {
             prefix + name.encode(): self.format(adapter, prefix + name.encode(), codec)
@@ -143,6 +145,7 @@ class Dispatcher:
         self._file = self.format(Uncompressed, _OCTETS, self.json or context.codec)
         self._download = self.format(Download, _OCTETS, self.json or context.codec)
         self._catalog = Catalog(settings, services, json=self.json is not None)
+        self._tolerated = system_parameters(settings.openapi_patch) if settings.json_strict else None
 
     def format(self, adapter: type[WebStream], content_type: bytes, codec: AnyCodec) -> Format:
         """Return the format in which ``adapter`` sends messages of ``codec``. Create each only once."""
@@ -290,7 +293,7 @@ class Dispatcher:
             form = self._array if request.wants_google_json else self._events
         else:
             form = self._formats[_JSON]
-        codec: AnyCodec = RestCodec(self.json, self._catalog.schema, binding, captured, request.query)
+        codec: AnyCodec = RestCodec(self.json, self._catalog.schema, binding, captured, request.query, self._tolerated)
         if is_upload(binding) or is_download(binding):
             codec = HttpBodyCodec(codec, binding, exchange)
         form = Format(form.adapter, form.content_type, replace(form.context, codec=codec), is_rest=True)

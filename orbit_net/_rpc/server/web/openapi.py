@@ -184,7 +184,7 @@ class _Writer:
         method, field = binding.method, binding.response_body
         operations, verb, names = self._place(binding)
         parameters = [self._path_parameter(binding, index, each) for index, each in names.items()]
-        if binding.body is not None or not binding.has_body:
+        if binding.takes_query:
             parameters += self._query_parameters(binding, method.request, ())
         if is_download(binding):
             response: Json = {"description": "The content, with the content type that the method sets.", **_RAW}

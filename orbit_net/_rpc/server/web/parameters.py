@@ -35,20 +35,48 @@ _NANOSECONDS: Final = {"ns": 1, "us": 10**3, "µs": 10**3, "ms": 10**6, "s": 10*
 _TIME_SPAN: Final = re.compile(rf"(\d{{1,12}}(?:\.\d{{1,9}})?)({'|'.join(_NANOSECONDS)})", re.ASCII)
 _DURATION: Final = re.compile(rf"(-?)(?:{_TIME_SPAN.pattern}){{1,6}}", re.ASCII)
 _FREE_FORM: Final = ("Struct", "Value", "ListValue")
+_SYSTEM: Final = (
+    *("access_token", "alt", "api_key", "callback", "fields", "key", "oauth_token", "prettyPrint", "quotaUser"),
+    *("uploadType", "upload_protocol", "userIp"),
+)
+"""Google's system parameters. Any name that starts with ``$`` is one too."""
 
 
-def read_query(schema: ApiSchema, message: str, query: bytes) -> dict[str, Any]:
+def system_parameters(openapi_patch: Any) -> frozenset[str]:
+    """Return the query parameters that need not be fields: Google's, and the API keys that the patch declares."""
+    schemes = _members(_members(_members(openapi_patch).get("components")).get("securitySchemes")).values()
+    return frozenset(
+        [*_SYSTEM, *(str(each.get("name")) for each in map(_members, schemes) if each.get("in") == "query")]
+    )
+
+
+def _members(value: Any) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def read_query(
+    schema: ApiSchema, message: str | None, query: bytes, tolerated: frozenset[str] | None
+) -> dict[str, Any]:
     """Return the fields of ``message`` that a raw query sets, by JSON name. Raises :class:`ParseError`.
 
     A parameter that starts with a field is applied or rejected. Others are ignored, as unknown fields are.
+
+    Args:
+        schema: Has the message.
+        message: Its full name, or None if the body has all fields.
+        query: The raw query.
+        tolerated: The only names to ignore besides those that start with ``$``, or None for any.
     """
     found: dict[str, Any] = {}
     for name, octets in parse_qsl(query.decode("latin-1"), keep_blank_values=True, encoding="latin-1"):
         head = _HEAD.match(name)
         assert head is not None
-        first = head[0] if schema.field(message, head[0]) else head[1]
-        if (field := schema.field(message, first)) is None:
-            continue
+        first = head[0] if message and schema.field(message, head[0]) else head[1]
+        if not message or (field := schema.field(message, first)) is None:
+            if tolerated is None or name in tolerated or name.startswith("$"):
+                continue
+            reason = f"{message} has no such field" if message else "this route takes its fields from the body"
+            raise ParseError(f"unknown query parameter {name!r:.80}: {reason}")
         try:
             _check_depth(name)
             rest, text = utf8(name[len(first) :], "a name"), utf8(octets, "its value")

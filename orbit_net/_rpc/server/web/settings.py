@@ -49,6 +49,9 @@ class WebSettings:
             ``-host`` headers are used, and ``ConnectionLimits.per_peer`` does not apply to them.
         access_log: Log each web request to the logger ``orbit_net.access``, at INFO.
         event_keepalive: Seconds between the comments that keep an idle event stream open. Infinity sends none.
+        json_strict: Reject a JSON request with an unknown field or enum name, and a REST request with a query
+            parameter that sets no field, with INVALID_ARGUMENT. By default they are ignored, so that a client may be
+            newer than the server.
 
     Raises:
         ConfigurationError: A value is invalid.
@@ -66,6 +69,7 @@ class WebSettings:
     trusted_proxies: tuple[str, ...] = ()
     access_log: bool = False
     event_keepalive: Seconds = seconds(15.0)
+    json_strict: bool = False
 
     def __post_init__(self) -> None:
         self._check_names(
@@ -75,7 +79,7 @@ class WebSettings:
             "internal_services", _SERVICE.fullmatch, "a list of full service names like 'etcdserverpb.KV'"
         )
         self._check_names("trusted_proxies", _is_network, "a list of IP addresses or networks like '10.0.0.0/8'")
-        for name in ("cors_credentials", "json_defaults", "json_proto_names", "access_log"):
+        for name in ("cors_credentials", "json_defaults", "json_proto_names", "json_strict", "access_log"):
             instance(f"WebSettings.{name}", getattr(self, name), bool, optional=False)
         interval = duration("WebSettings.event_keepalive", self.event_keepalive, endless=True)
         object.__setattr__(self, "event_keepalive", interval)

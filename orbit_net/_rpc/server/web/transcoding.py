@@ -32,18 +32,26 @@ class RestCodec:
         binding: The route.
         captured: The raw text of each path variable, with its leading slash.
         query: The raw query.
+        tolerated: The query parameters that need not be fields, or None for any.
     """
 
     __content_subtype__ = "json"
 
     def __init__(
-        self, json: WebJsonCodec, schema: ApiSchema, binding: Binding, captured: Sequence[str], query: bytes
+        self,
+        json: WebJsonCodec,
+        schema: ApiSchema,
+        binding: Binding,
+        captured: Sequence[str],
+        query: bytes,
+        tolerated: frozenset[str] | None,
     ) -> None:
         self._json = json
         self._schema = schema
         self._binding = binding
         self._captured = captured
         self._query = query
+        self._tolerated = tolerated
         self._masks = b""
         """The request's masks that have no JSON form, in the binary format."""
 
@@ -76,7 +84,8 @@ class RestCodec:
         schema, binding = self._schema, self._binding
         request, update = binding.method.request, binding.update
         message = body if binding.body is None else {} if body is None else {binding.body.json_name: body}
-        query = read_query(schema, request, self._query) if self._query else {}
+        queried = request if binding.takes_query else None
+        query = read_query(schema, queried, self._query, self._tolerated) if self._query else {}
         implied: set[str] = set()
         if update is not None and all(lookup(each, [update.mask]) in (None, "") for each in (message, query)):
             for each in (message, query):

@@ -47,3 +47,15 @@ def test_the_masks_of_a_message_share_its_element_limit_also_in_any(cls, comma):
     assert WebJsonCodec(999).decode(one.encode(), cls).known.any.value
     with pytest.raises(ElementLimitError):
         WebJsonCodec(999).decode(f'{{"many": [{one}, {one}]}}'.encode(), cls)
+
+
+def test_a_strict_codec_names_an_unknown_field_or_enum_value_with_its_path(cls):
+    packed = {"@type": f"a/{field_mask_pb2.FieldMask.DESCRIPTOR.full_name}", "value": "a", "new": 1}
+    for value, cause in [
+        ({"many": [{}, {"self": {"new": 1}}]}, r"Everything\.many\[1\]\.self: unknown field 'new'"),
+        ({"lists": {"colour": ["NEW"]}}, r"Everything\.lists\.colour\[0\]: 'NEW'"),
+        ({"known": {"any": packed}}, r"Everything\.known\.any: "),
+    ]:
+        WebJsonCodec(999).decode(json.dumps(value).encode(), cls)
+        with pytest.raises(GRPCError, match=cause):
+            WebJsonCodec(999, strict=True).decode(json.dumps(value).encode(), cls)

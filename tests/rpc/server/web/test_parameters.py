@@ -78,12 +78,19 @@ async def test_no_random_parameter_of_a_known_field_is_dropped_or_fails_the_serv
 
 
 async def test_the_query_adds_to_the_path_and_the_body_but_cannot_contradict_them():
-    body = b'{"near": {"line_1": "a"}, "limit": 2}'
+    body = b'{"line_1": "a"}'
     async with web_client("http1", shop()) as client:
-        merged = await client.request("POST", "/v1/pages/01?page=1&limit=2&near.city=b", JSON, body)
-        for query in ("page=2", "limit=3", "near.line1=b"):
-            assert (await client.request("POST", f"/v1/pages/1?{query}", JSON, body)).status == 400
+        merged = await client.request("PUT", "/v1/pages/01?page=1&limit=2&near.city=b&near.line1=a", JSON, body)
+        for query in ("page=2", "near.line1=b"):
+            assert (await client.request("PUT", f"/v1/pages/1?{query}", JSON, body)).status == 400
     assert merged.json == {"page": 1, "limit": 2, "near": {"line1": "a", "city": "b"}}
+
+
+async def test_the_query_of_a_route_whose_body_is_the_whole_request_sets_no_field():
+    async with web_client("http1", shop()) as client:
+        response = await client.request("POST", "/v1/pages/1?page=2&deleted=true&limit=x", JSON, b'{"limit": 2}')
+        failed = await client.request("POST", "/v1/products?$alt=json", JSON, b"{}")
+    assert (response.json, failed.json["error"]["status"]) == ({"page": 1, "limit": 2}, "UNAUTHENTICATED")
 
 
 @pytest.mark.parametrize(
@@ -98,6 +105,7 @@ async def test_the_query_adds_to_the_path_and_the_body_but_cannot_contradict_the
         ("PATCH /v1/products/a?updateMask=labels.`myKey`", {}, ["labels.`myKey`"]),
         ("PATCH /v1/products", {"product": {"state": 1}, "validateOnly": True}, ["state"]),
         ("PATCH /v1/products", {"product": {"state": 1}, "update_mask": "name"}, ["name"]),
+        ("PATCH /v1/products?update_mask=name", {"product": {"state": 1}}, ["state"]),
         ("PATCH /v1/names/a", {"origin": {"city": "b"}, "updateMask": ""}, ["origin.city"]),
         ("PUT /v1/products/a", {"state": 1}, []),
     ],
@@ -116,5 +124,5 @@ async def test_an_invalid_patch_is_rejected_instead_of_clearing_a_field(body):
 
 async def test_the_error_for_an_unknown_enum_name_has_the_parameter_once():
     async with web_client("http1", shop()) as client:
-        response = await client.request("PATCH", "/v1/products?product.state=SOLD", JSON, b"{}")
+        response = await client.request("PATCH", "/v1/products/a?product.state=SOLD", JSON, b"{}")
     assert (response.status, response.json["message"].count("state:")) == (400, 1)
