@@ -85,6 +85,10 @@ def files(hook=lambda call: None):
             if request.text == "forever":
                 await anyio.sleep_forever()
 
+        async def stat(self, request):
+            current_call().http.add_header("x-stat", "1")
+            return request
+
         async def mirror(self, request):
             return request
 

@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.codec.descriptor import IDEMPOTENT
-from orbit_net._rpc.server.web.http_body import is_upload
+from orbit_net._rpc.server.web.http_body import is_download, is_upload
 from orbit_net._rpc.server.web.masks import Update, update_of
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class Binding:
 
     def allows(self, http_method: str) -> bool:
         """Return whether a request with this HTTP method may use the route."""
-        if http_method == "HEAD" and self.method.server_streaming:
+        if http_method == "HEAD" and self.method.server_streaming and not is_download(self):
             return False
         # Any page can make a browser send these two.
         if http_method in ("GET", "HEAD"):

@@ -271,8 +271,13 @@ class Dispatcher:
 
     def _route_rest(self, request: Request) -> Callable[[Exchange], Call | None] | None:
         http_method, allowed = request.method.decode("latin-1"), set[str]()
-        for binding, captured in matches(self._catalog.bindings, request.path):
+        found = matches(self._catalog.bindings, request.path)
+        for binding, captured in found:
             if binding.allows(http_method):
+                if http_method == "HEAD" != binding.http_method and binding.method.server_streaming:
+                    # Starting a download is the last resort: a route for HEAD wins even if it is less specific.
+                    own = (each for each in found if each[0].http_method == "HEAD" and each[0].allows("HEAD"))
+                    binding, captured = next(own, (binding, captured))
                 return partial(self._rest, binding, captured)
             allowed.update(filter(binding.allows, (binding.http_method.replace("*", "POST"), "HEAD")))
         if allowed and not self._limits.hide_methods:

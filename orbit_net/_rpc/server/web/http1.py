@@ -146,7 +146,7 @@ class Http1Exchange(BufferedExchange):
     def end(self, trailers: Sequence[Field] = ()) -> None:
         if not self.finished:
             self.finished = True
-            if self._chunked:
+            if self._chunked and self.request.method != b"HEAD":
                 self._connection.send(b"0\r\n\r\n")
 
     def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes | None) -> None:

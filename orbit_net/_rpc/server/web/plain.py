@@ -207,7 +207,7 @@ class PlainStream(Uncompressed):
     def _write(self, data: bytes) -> bool:
         if self.exchange.writable:
             return super()._write(data)
-        self._fail(Failure(Status.CANCELLED, "the response has ended"))  # by a status without content, such as 304
+        self._fail(Failure(Status.CANCELLED, "the response has ended"))  # without content: HEAD, or a status like 304
         return False
 
     def _conclude(self, trailers: list[Field]) -> None:

@@ -61,6 +61,8 @@ def start(exchange: Exchange, template: HeaderTemplate, fields: Sequence[Field],
     elif exchange.writable:
         exchange.start(completed, extra if _UNBUFFERED[0] in dict(extra) else [*extra, _UNBUFFERED])
         exchange.sent_status = status
+        if exchange.request.method == b"HEAD":
+            exchange.end()
 
 
 def _head(

@@ -14,6 +14,7 @@ from orbit_net.errors import MetadataError
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, WebSettings
 from orbit_net.status import Status
 from orbit_net.testing import ChannelFor, virtual_time
+from support.settle import until
 from support.web import JSON, TRANSPORTS, Http1Client, Notes, files, files_protos, web_client
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
@@ -135,6 +136,31 @@ async def test_http_bodies_are_raw_bytes(transport):
         assert (await client.request("PUT", "/v1/files/a", csv, bytes(30_000))).json["byteCount"] == 30_000
         file = await client.request("GET", "/v1/files/a?byteCount=9")
         assert (file.headers["content-type"], file.headers["content-length"], file.body) == ("image/png", "9", bytes(9))
+
+
+@each_transport
+@pytest.mark.parametrize("length", [None, "9" * 9])
+async def test_head_gets_the_headers_of_a_download_and_ends_its_handler(transport, length, caplog):
+    calls = []
+
+    def hook(call):
+        calls.append(call)
+        if call.http.url.endswith("missing"):
+            call.abort(Status.NOT_FOUND)
+        if length:
+            call.http.add_header("content-length", length)
+
+    async with web_client(transport, files(hook)) as client:
+        head = await client.request("HEAD", f"/v1/files/a?byteCount={'9' * 9}")
+        await until(lambda: calls[0].cancelled)
+        empty, missing, known = [
+            await client.request("HEAD", f"/v1/files/{name}") for name in ("a", "missing", "known")
+        ]
+        wrong = await client.request("POST", "/v1/files/a")
+    assert (head.status, head.headers["content-type"], head.body) == (200, "image/png", b"")
+    assert (head.headers.get("content-length"), empty.headers.get("content-length")) == (length, length)
+    assert (empty.status, missing.status, missing.body, known.headers["x-stat"]) == (200, 404, b"", "1")
+    assert (wrong.headers["allow"], caplog.messages) == ("GET, HEAD, PUT", [])
 
 
 @pytest.mark.cpython
