@@ -100,7 +100,7 @@ else:
             "orbit_net.grpcio._servicers": ["Servicers"],
             "orbit_net.grpcio._wrap": ["wrap_channel"],
         },
-        submodules=["_server", "_simple_stubs", "_typing", "aio", "experimental"],
+        submodules=["_server", "_simple_stubs", "_typing", "_utilities", "aio", "experimental"],
     )
 
 __all__ = [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
@@ -287,15 +288,22 @@ class ThreadContext(BaseContext, ServicerContext):
             serializer = handler.response_serializer
             if not handler.response_streaming:
                 return self._respond(behavior(argument, self), serializer)
-            if getattr(behavior, "experimental_non_blocking", False):
-                behavior(argument, self, lambda response: self._push(response, serializer))
-                return KEEP_OPEN
-            responses = behavior(argument, self)
+            flag = getattr(behavior, "experimental_non_blocking", False)
+            if self._is_non_blocking(flag):
+                responses = behavior(argument, self, lambda response: self._push(response, serializer))
+                # A mock makes up the attribute, and gets the callback as in grpcio. It may still return its responses.
+                if not (callable(flag) and isinstance(responses, Iterable)):
+                    return KEEP_OPEN
+            else:
+                responses = behavior(argument, self)
             stage = "iterating responses"
             self._send_all(responses, serializer)
         except BaseException as error:  # noqa: BLE001 - user code; SystemExit ends only this thread
             return self._failure(error, stage)
         return self._outcome()
+
+    def _is_non_blocking(self, flag: object) -> bool:
+        return bool(flag)
 
     def _outcome(self) -> tuple[Status, str | None]:
         return status_of(self._code), self._details

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -26,7 +26,6 @@ from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
-    from concurrent.futures import Executor
 
     from orbit_net._rpc.server.call import ServerStream
     from orbit_net.grpcio._interfaces import GenericRpcHandler, RpcMethodHandler, ServerInterceptor
@@ -116,6 +115,12 @@ def submit_callbacks(executor: Executor, callbacks: list[Callable[[], object]], 
             Thread(target=run_callbacks, args=(callbacks, method), daemon=True).start()
 
 
+def _own_pool(handler: RpcMethodHandler) -> Executor | None:
+    """Return the executor that a handler's function names. A mock has the attribute too, with another value."""
+    pool = getattr(behavior_of(handler), "experimental_thread_pool", None)
+    return pool if isinstance(pool, Executor) else None
+
+
 @public
 class Servicers(BaseServicers):
     """Servicers written for ``grpc.server()``, as one service of a native server. Not part of grpcio.
@@ -143,13 +148,13 @@ class Servicers(BaseServicers):
         call._use_bytes()
         inherited_deadline.set(None)
         handler = self._table.fixed.get(call.method)
-        pool = None if handler is None else getattr(behavior_of(handler), "experimental_thread_pool", None)
+        pool = None if handler is None else _own_pool(handler)
         # The usual call has one thread hop: its interceptors run in the handler's thread.
         intercept = bool(self._interceptors) and handler is not None and pool is None
         variables = None
         if not intercept and (self._interceptors or (handler is None and self._table.has_dynamic)):
             handler, variables = await HandlerThread(call).run(partial(self._choose_apart, call), self._dispatcher)
-            pool = getattr(behavior_of(handler), "experimental_thread_pool", None)
+            pool = _own_pool(handler)
         if handler is None:
             raise GRPCError(Status.UNIMPLEMENTED, NOT_FOUND)
         self._admit(call)

@@ -1,6 +1,10 @@
-"""The version check that generated stubs import."""
+"""grpcio's private names that others import: the classes of handlers, and the version check of generated stubs."""
 
 from __future__ import annotations
+
+from orbit_net.grpcio._handlers import DictionaryGenericHandler, RpcMethodHandler
+
+__all__ = ["DictionaryGenericHandler", "RpcMethodHandler", "first_version_is_lower"]
 
 
 def first_version_is_lower(version1: str, version2: str) -> bool:

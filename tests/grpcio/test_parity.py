@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from importlib import import_module
 from types import ModuleType
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import anyio
 import pytest
@@ -79,7 +80,79 @@ def call(grpc, target, options=()):
         return channel.unary_unary("/t/U")(b"x", timeout=HANG)
 
 
+# --- handlers ---
+
+
+class Echoing:
+    """A callable that is false, and has every attribute."""
+
+    def __call__(self, request, context):
+        return b"x"
+
+    def __bool__(self):
+        return False
+
+    def __getattr__(self, name):
+        return self
+
+
+def through_callback(request, context, send):
+    send(b"x")
+    send(None)
+
+
+async def responses(grpc, is_aio, kind, behavior):
+    """Call ``behavior`` as a method of one kind, and return its responses."""
+    generic = grpc.method_handlers_generic_handler("t", {"M": getattr(grpc, f"{kind}_rpc_method_handler")(behavior)})
+    with ThreadPoolExecutor(1) as pool:
+        server = (grpc.aio if is_aio else grpc).server(pool, [generic])
+        port = server.add_insecure_port("127.0.0.1:0")
+        await server.start() if is_aio else server.start()
+        try:
+            async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+                made = getattr(channel, kind)("/t/M")(iter([b"r"]) if kind.startswith("stream") else b"r", timeout=HANG)
+                return [each async for each in made] if kind.endswith("stream") else [await made]
+        finally:
+            await server.stop(None) if is_aio else server.stop(None).wait()
+
+
+@pytest.mark.usefixtures("aio")
+@pytest.mark.parametrize(
+    ("is_aio", "kind", "make"),
+    [
+        (False, "unary_unary", lambda: Mock(return_value=b"x")),
+        (False, "stream_unary", lambda: MagicMock(return_value=b"x")),
+        (False, "unary_stream", lambda: MagicMock(side_effect=through_callback)),
+        (False, "unary_unary", Echoing),
+        (True, "unary_unary", lambda: Mock(return_value=b"x")),
+        (True, "stream_unary", lambda: AsyncMock(return_value=b"x")),
+        (True, "stream_stream", lambda: Mock(side_effect=lambda requests, context: iter([b"x"]))),
+        (True, "unary_unary", Echoing),
+    ],
+)
+async def test_any_callable_is_a_handler(grpc, is_aio, kind, make):
+    assert await responses(grpc, is_aio, kind, make()) == [b"x"]
+
+
+async def test_callables_that_grpcio_cannot_run_are_handlers_too():
+    class Yielding:
+        async def __call__(self, request, context):
+            yield b"x"
+
+    assert await responses(adapter, False, "unary_stream", Mock(return_value=[b"x", b"y"])) == [b"x", b"y"]
+    assert await responses(adapter, True, "unary_unary", Mock(spec=lambda *_: None, return_value=b"x")) == [b"x"]
+    assert await responses(adapter, True, "unary_stream", Yielding()) == [b"x"]
+
+
 # --- private names ---
+
+
+def test_the_classes_of_handlers_have_their_private_names(grpc):
+    utilities = import_module(f"{grpc.__name__}._utilities")
+    made = grpc.unary_stream_rpc_method_handler(print, len, str)
+    assert type(made) is utilities.RpcMethodHandler
+    assert made == utilities.RpcMethodHandler(False, True, len, str, None, print, None, None)
+    assert type(grpc.method_handlers_generic_handler("t", {})) is utilities.DictionaryGenericHandler
 
 
 def test_commonly_used_private_attributes_of_grpcio_work(grpc):

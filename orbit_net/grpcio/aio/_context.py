@@ -206,6 +206,9 @@ class MigrationContext(ThreadContext):
         self._end(self._error(Status.UNKNOWN, ""))
         raise AbortError("the call was aborted")
 
+    def _is_non_blocking(self, flag: object) -> bool:
+        return bool(flag) and not callable(flag)  # grpcio's async server gives a mock no callback
+
     def _failure(self, error: BaseException, _: str) -> tuple[Status, str | None]:
         if isinstance(error, AbortError | _CallEndedError):
             return self._error(Status.UNKNOWN, "")

@@ -42,12 +42,19 @@ _ASYNC: Final = CO_COROUTINE | CO_ASYNC_GENERATOR
 
 def _is_async(behavior: Any) -> bool:
     """Return whether a handler's function runs on the event loop. Any other runs in a thread."""
-    code = getattr(behavior, "__code__", None)
-    if code is not None and isinstance(code.co_flags, int) and code.co_flags & _ASYNC:
+    if _has_async_code(behavior) or _has_async_code(type(behavior).__call__):
         return True
     if isinstance(behavior, partial):
         return _is_async(behavior.func)
-    return iscoroutinefunction(behavior) or (code is None and iscoroutinefunction(type(behavior).__call__))
+    try:
+        return iscoroutinefunction(behavior)
+    except TypeError:  # a mock with a function as its spec has no real code flags
+        return False
+
+
+def _has_async_code(function: Any) -> bool:
+    flags = getattr(getattr(function, "__code__", None), "co_flags", None)
+    return isinstance(flags, int) and bool(flags & _ASYNC)
 
 
 class _Cancellation:
