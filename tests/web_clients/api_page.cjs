@@ -22,10 +22,12 @@ async function use(page) {
   page.on("console", (line) => line.type() === "error" && !line.text().includes("401") && seen.problems.push(line.text()));
   page.on("request", (request) => request.url().startsWith(server) || seen.problems.push(request.url()));
   await page.goto(server + path);
+  seen.markdown = await page.locator("main > .prose > *").evaluateAll((all) => all.map((each) => each.outerHTML.replaceAll(' class=""', "")));
   seen.denied = (await json("CreateProduct", {}, "401 ·")).code;
   await page.getByLabel("bearer").fill("t");
   await page.getByLabel("Headers").fill("X-Team: 7");
-  seen.created = await json("CreateProduct", { Body: '{"displayName": "<b>Lamp</b>"}' }, "200 ·");
+  seen.created = await json("CreateProduct", { Body: '{"displayName": "<b>Lamp</b> **1**"}' }, "200 ·");
+  seen.stressed = await card("CreateProduct").locator(".prose strong").allTextContents();
   seen.live = await json("WatchProducts", { tags: "a\nwait" }, "1 received, streaming");
   await page.evaluate(() => scrollTo(0, 0));
   await page.screenshot({ path: screenshot, fullPage: true });

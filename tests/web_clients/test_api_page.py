@@ -15,12 +15,42 @@ from support.web_clients import PACKAGES, SECONDS, TOOLS, program, run, run_agai
 
 pytestmark = pytest.mark.slow
 
-WEB = WebSettings(docs_path="/help/api", openapi_patch={"info": {"title": "Shop API"}})
+LINK = '<a href="{}" rel="noreferrer">{}</a>'.format
+URL = "https://shop.example/a_(b)"
+UNCHANGED = [
+    "shelves/*/books/*, */a/*, a_b_c, *.a or *.b, 2 * 3 * 4, grid[x][y], [0, 1][2]",
+    "[a](javascript:alert(1)) [b](JaVaScRiPt:c) [d](data:text/html,e) ![f](vbscript:g)",
+]
+MARKDOWN = {
+    "## A `b` ##": "<h4>A <code>b</code></h4>",
+    "*a* _b_ **c `d`** ***e***, \\*f\\* ``g`*h*``\nor\n404. i": (
+        "<p><em>a</em> <em>b</em> <strong>c <code>d</code></strong> <em><strong>e</strong></em>, *f* <code>g`*h*</code>"
+        " or 404. i</p>"
+    ),
+    f'[*a*]({URL} "b") <{URL}> ({URL}). ![{URL}](d.png) [Book][shop.v1.Book]': (
+        f"<p>{LINK(URL, '<em>a</em>')} {LINK(URL, URL)} ({LINK(URL, URL)}). {LINK('d.png', URL)} Book</p>"
+    ),
+    " * a\nb\n   1. c\n   2. d\n\n * e": (
+        '<ul><li><p>a b</p><ol start="1"><li><p>c</p></li><li><p>d</p></li></ol></li><li><p>e</p></li></ul>'
+    ),
+    "```json\n# <a>\n\n  *b*\n```": "<pre><code># &lt;a&gt;\n\n  *b*</code></pre>",
+    "    - a\n\tb": "<pre><code>- a\nb</code></pre>",
+    "> a\n> b": "<blockquote><p>a b</p></blockquote>",
+    "| a | b |\n|---|:-:|\n| `c\\|d` | |": (
+        "<table><tr><th>a</th><th>b</th></tr><tr><td><code>c|d</code></td><td></td></tr></table>"
+    ),
+    "<img src=a onerror=b()> <javascript:c>": "<p>&lt;img src=a onerror=b()&gt; &lt;javascript:c&gt;</p>",
+    **{each: f"<p>{each}</p>" for each in UNCHANGED},
+}
+INFO = {"title": "Shop API", "description": "\n\n".join(MARKDOWN)}
+WEB = WebSettings(docs_path="/help/api", openapi_patch={"info": INFO})
 ENV = {**os.environ, "NODE_PATH": str(PACKAGES / "node_modules")}
 EXPECTED = {
     "problems": [],
+    "markdown": list(MARKDOWN.values()),
+    "stressed": ["new"],
     "denied": "unauthenticated",
-    "created": {"displayName": "<b>Lamp</b>", "owner": "Bearer t7"},
+    "created": {"displayName": "<b>Lamp</b> **1**", "owner": "Bearer t7"},
     "live": {"displayName": "a"},
     "found": {"labels": {"a": "b&c"}},
     "imported": {"paths": ["a", "b"]},

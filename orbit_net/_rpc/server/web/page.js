@@ -23,11 +23,6 @@ const labelled = (name, hint, input) => text("label", text("code", name), " ", t
 const lines = (value) => value.split("\n").filter((line) => line.trim());
 const utf8 = (value) => new TextEncoder().encode(value);
 
-function prose(comment = "") {
-  const unwrapped = comment.replace(/(?<=\S)\n(?=[\p{L}`(\[])/gu, " ");
-  return text("p", unwrapped.split(/`([^`\n]+)`/).map((part, index) => (index % 2 ? text("code", part) : part)));
-}
-
 // The content is built when it is first opened, because messages may be recursive.
 function folded(selector, summary, content) {
   const made = text(selector, text("summary", summary));

@@ -32,7 +32,7 @@ _POLICY: Final = (
 
 def page(document: bytes, path: str) -> tuple[bytes, list[Field]]:
     """Return the body and the headers of the page that is served at ``path``."""
-    style, script = _asset("page.css"), _asset("page.js")
+    style, script = _asset("page.css"), _asset("markdown.js") + _asset("page.js")
     # A relative root also works behind a proxy that strips a prefix which the server does not know.
     root = b"../" * (path.count("/") - 1)
     # Without "<", no comment can end the element.
