@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._rpc.server.web.bindings import bindings_of
 from orbit_net._rpc.server.web.openapi import GENERATOR, document
+from orbit_net._rpc.server.web.patches import parse_patch
 from orbit_net._rpc.server.web.schema import ApiSchema
 from orbit_net._rpc.server.web.settings import WebSettings, is_closed
 
@@ -56,16 +57,11 @@ def _described(inputs: Inputs, parsed: list[File]) -> tuple[ApiSchema, list[Meth
 
 def _read_patch(path: Path) -> dict[str, Any]:
     try:
-        patch = json.loads(path.read_bytes())
-        json.dumps(patch, allow_nan=False, ensure_ascii=False).encode()  # loads() accepts NaN and unpaired surrogates
-    except json.JSONDecodeError as error:
-        found = repr(rest[:20]) if (rest := error.doc[error.pos :]) else "the end of the file"
-        text = f"cannot be read as JSON, which has no comments or trailing commas: {error}, at {found}"
-        raise CompileError(Mistake(text, str(path))) from error
-    except (OSError, ValueError) as error:
+        patch = parse_patch(path.read_bytes())
+    except OSError as error:
         raise CompileError(Mistake(f"cannot be read as JSON: {error}", str(path))) from error
-    if not isinstance(patch, dict):
-        raise CompileError(Mistake("must contain a JSON object", str(path)))
+    except ValueError as error:
+        raise CompileError(Mistake(str(error), str(path))) from error
     if patch.get(GENERATOR[0], "") is None:
         raise CompileError(Mistake(f"cannot remove {GENERATOR[0]}, which marks the document as generated", str(path)))
     return patch

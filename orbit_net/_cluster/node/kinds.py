@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import re
@@ -10,10 +11,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from fractions import Fraction
+from pathlib import Path
 from typing import Any, Final, Protocol
 
 from orbit_net._base.system import WINDOWS
 from orbit_net._base.validation import shown
+from orbit_net._rpc.server.web.patches import parse_patch
 from orbit_net._rpc.transport.address import TcpAddress
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import parse_address
@@ -163,6 +166,46 @@ def _unless_in_use(literal: str, meant: str) -> str:
         meant,
     )
     return literal
+
+
+@dataclass(frozen=True, slots=True)
+class MergePatch:
+    """A JSON merge patch: a table, or for its nulls, which TOML lacks, JSON text or the path of a JSON file."""
+
+    allowed: str = "a table, a JSON object as text, or the path of a JSON file"
+
+    def read(self, value: Any) -> Any:
+        """Return the value in the form in which it was given."""
+        self.load(value)
+        return os.fspath(value) if isinstance(value, os.PathLike) else value
+
+    def load(self, value: Any) -> dict[str, Any]:
+        """Return the patch. Raises :class:`WrongValue`."""
+        if not isinstance(value, dict | str | os.PathLike) or value == "":
+            raise WrongValue(value, self.allowed)
+        try:
+            if isinstance(value, dict):
+                return parse_patch(json.dumps(value))
+            return parse_patch(str(value) if _is_object(value) else Path(os.path.expanduser(value)).read_bytes())
+        except TypeError:
+            raise WrongValue(value, "a table of JSON values; put dates and times in quotes") from None
+        except OSError as error:
+            raise WrongValue(value, f"{self.allowed}, and the file cannot be read: {error.strerror}") from None
+        except ValueError as error:
+            raise WrongValue(value, f"{self.allowed}, and it {error}") from None
+
+    def parse(self, text: str) -> str:
+        """Return the text without surrounding white space."""
+        return text.strip()
+
+    @staticmethod
+    def beside(folder: str, value: Any) -> Any:
+        """Resolve a path relative to ``folder``. The other forms are unchanged."""
+        return value if _is_object(value) else FilePath.beside(folder, value)
+
+
+def _is_object(value: Any) -> bool:
+    return isinstance(value, str) and value.lstrip().startswith("{")
 
 
 @dataclass(frozen=True, slots=True)

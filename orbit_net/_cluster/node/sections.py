@@ -15,6 +15,7 @@ from orbit_net._cluster.node.kinds import (
     Flag,
     HostPort,
     Listing,
+    MergePatch,
     Secret,
     Span,
     Table,
@@ -236,6 +237,7 @@ class WebSection(_Section):
         Listing(Text()), "the node's own services to serve over the web, such as `etcdserverpb.KV`", ()
     )
     openapi_path: str = key(UrlPath(), "the path at which to serve the OpenAPI document, such as `/openapi.json`", "")
+    openapi_patch: Mapping[str, Any] | str | None = key(MergePatch(), "a JSON merge patch for that document", None)
     docs_path: str = key(UrlPath(), "the path at which to serve the API page, such as `/docs`", "")
     json_defaults: bool = key(Flag(), "write fields that have their default value", default=False)
     json_proto_names: bool = key(Flag(), "write `display_name` instead of `displayName`", default=False)
@@ -246,7 +248,10 @@ class WebSection(_Section):
 
     def web_settings(self) -> WebSettings | None:
         """Return the server's web settings, or None unless they are enabled."""
-        settings = WebSettings(**{one.name: getattr(self, one.name) for one in fields(self) if one.name != "enabled"})
+        given = {one.name: getattr(self, one.name) for one in fields(self) if one.name != "enabled"}
+        if self.openapi_patch is not None:
+            given["openapi_patch"] = MergePatch().load(self.openapi_patch)
+        settings = WebSettings(**given)
         return settings if self.enabled else None
 
 

@@ -16,7 +16,7 @@ from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import shown
 from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
-from orbit_net._cluster.node.kinds import Count, Factor, FilePath, InvalidVariable, Span, WrongValue
+from orbit_net._cluster.node.kinds import Count, Factor, FilePath, InvalidVariable, MergePatch, Span, WrongValue
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -188,8 +188,8 @@ def _of_file(file: Path) -> Iterator[_Assignment]:
     for path, value in _values(content):
         name = ".".join(path)
         kind = KEYS[name].kind if name in KEYS else None
-        if isinstance(kind, FilePath):
-            value = FilePath.beside(str(file.parent), value)
+        if isinstance(kind, FilePath | MergePatch):
+            value = kind.beside(str(file.parent), value)
         elif isinstance(kind, Count | Factor | Span) and isinstance(value, str):
             value = kind.parse(value)  # templates quote numbers
         names = value if isinstance(value, Mapping) else ()

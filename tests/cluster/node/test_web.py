@@ -1,5 +1,6 @@
 """The ``[web]`` section: a node serves its application to web clients, and its own services only by name."""
 
+import json
 import subprocess
 import sys
 
@@ -7,6 +8,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.node import application
+from orbit_net.cli import main
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server, WebSettings
@@ -71,3 +73,54 @@ def test_web_section_passes_its_json_proxy_and_log_keys_to_the_server():
     keys = {"json_defaults": True, "json_proto_names": True, "access_log": True, "trusted_proxies": ["127.0.0.0/8"]}
     keys["json_strict"] = True
     assert load(web={"enabled": True, "event_keepalive": "2s", **keys}).web == WebSettings(event_keepalive=2, **keys)
+
+
+PATCH = {"info": {"title": "Läden", "x-ids": [1, {"a": True}]}}
+
+
+def with_patch(folder, lines):
+    file = folder / "node.toml"
+    file.write_text(f"[node]\nname = 'a'\n[web]\nenabled = true\n{lines}\n", "utf-8")
+    return file
+
+
+@pytest.mark.parametrize(
+    ("lines", "patch"),
+    [
+        ("[web.openapi_patch.info]\ntitle = 'Läden'\nx-ids = [1, {a = true}]", PATCH),
+        ("""openapi_patch = ' {"tags": null}'""", {"tags": None}),
+        ("openapi_patch = 'patch.json'", PATCH | {"tags": None}),
+    ],
+)
+def test_an_openapi_patch_is_a_table_or_json_text_or_a_file_beside_the_configuration(tmp_path, capsys, lines, patch):
+    (tmp_path / "patch.json").write_text(json.dumps(PATCH | {"tags": None}), "utf-16")
+    file = with_patch(tmp_path, lines)
+    assert NodeConfig.load(file, environment={}).web.openapi_patch == patch
+    assert main(["config", "show", str(file)]) == 0
+    file.write_text(capsys.readouterr().out, "utf-8")
+    assert NodeConfig.load(file, environment={}).web.openapi_patch == patch
+
+
+def test_an_openapi_patch_can_come_from_a_variable_or_the_program():
+    variables = {"ORBIT_NET_WEB_ENABLED": "1", "ORBIT_NET_WEB_OPENAPI_PATCH": json.dumps(PATCH)}
+    assert (
+        load(variables).web
+        == load(web={"enabled": True, "openapi_patch": PATCH}).web
+        == WebSettings(openapi_patch=PATCH)
+    )
+
+
+@pytest.mark.parametrize(
+    ("value", "cause"),
+    [
+        ("{ info.version = 2024-01-31 }", "dates and times in quotes"),
+        ("{ a = nan }", "float"),
+        ("'{,}'", "line 1 column 2"),
+        ("'list.json'", "must contain a JSON object"),
+        ("'missing.json'", "cannot be read"),
+    ],
+)
+def test_an_invalid_openapi_patch_is_reported_with_its_line_and_cause(tmp_path, value, cause):
+    (tmp_path / "list.json").write_text("[]", "utf-8")
+    with pytest.raises(ConfigurationError, match=rf"node\.toml:5: web\.openapi_patch is .*{cause}"):
+        NodeConfig.load(with_patch(tmp_path, f"openapi_patch = {value}"), environment={})
