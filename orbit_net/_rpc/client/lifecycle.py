@@ -425,10 +425,12 @@ class Call:
 
     def may_retry(self, stream: AttemptStream) -> bool:
         """Return whether the status with which ``stream`` ended allows another attempt."""
-        return self._uncommitted(stream) and self._retries_used().eligible(outcome_of(stream.trailers).status)
+        if not self._unanswered(stream) or self.replay.committed:
+            return False
+        return self._retries_used().eligible(outcome_of(stream.trailers).status)
 
-    def _uncommitted(self, stream: AttemptStream) -> bool:
-        return stream.headers is None and not self.replay.committed and self.state < _FAILED
+    def _unanswered(self, stream: AttemptStream) -> bool:
+        return stream.headers is None and self.state < _FAILED
 
     def _retries_used(self) -> RetryState:
         if self._retry_state is None:
@@ -437,12 +439,12 @@ class Call:
 
     def _abandon(self, stream: AttemptStream) -> bool:
         """Release ``stream`` if another attempt follows it, and return whether one does."""
-        if not self._uncommitted(stream):
+        if not self._unanswered(stream) or (self.replay.committed and not self.replay.messages):
             return False
         failure = stream.failure
         if failure is not None:
             status, pushback = status_by(failure, self._attempt_deadline), None
-            transparent = failure.unprocessed and self._retries_used().take_transparent(unsent=failure.unsent)
+            transparent = self._retry_transparently(failure)
         else:
             status, pushback = outcome_of(stream.trailers).status, read_pushback(stream.trailers)
             transparent = False
@@ -452,6 +454,15 @@ class Call:
         stream.release()
         self.detach()
         return True
+
+    def _retry_transparently(self, failure: Failure) -> bool:
+        """Return whether an attempt is repeated because no server processed it, and schedule that if it must wait."""
+        retries = self._retries
+        delay = self._retries_used().transparent_delay(failure, self._timers.now(), self.deadline, retries.random)
+        if delay and not retries.closed:
+            self.state = _BACKOFF
+            retries.add(self, delay)
+        return delay is not None
 
     def _back_off(self, status: Status, pushback: float | None) -> bool:
         """Schedule the next attempt if the policy allows one, and return whether it does."""
@@ -543,7 +554,7 @@ class Call:
             self._timers.cancel(self._timer)
         if self._attempt_timeout is not None:
             self._attempt_timeout.close()
-        if not self.replay.committed:
+        if self.replay.messages or not self.replay.committed:
             self.replay.commit()
         if self.stream is not None:
             self.stream.release()

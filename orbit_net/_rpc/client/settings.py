@@ -39,6 +39,7 @@ class RetrySettings:
     """Channel-wide limits on retries. The service config specifies which calls are retried.
 
     Request messages are buffered until the response starts, and a call that exceeds a buffer limit is not retried.
+    A request of one message is kept whatever its size, but then only for transparent retries.
 
     Args:
         enabled: False disables retry and hedging policies, leaving only transparent retries.

@@ -139,7 +139,7 @@ class EventDispatcher:
                 self._fail_stream(stream_id, reset_failure(error_code))
             case StreamFailed(stream_id, status, reason, _, unprocessed):
                 # "unprocessed" means above a GOAWAY's last stream ID. "unsent" is stronger: the stream never reached
-                # the transport, so it can be retried without limit (gRFC A6, transparent retries).
+                # the transport, so it can be retried more often (gRFC A6, transparent retries).
                 unsent = unprocessed and stream_id >= self._connection.writer.handed
                 self._fail_stream(stream_id, Failure(status, reason, unprocessed=unprocessed, unsent=unsent))
             case ConnectionFailed(error):

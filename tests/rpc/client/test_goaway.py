@@ -4,7 +4,9 @@ import anyio
 import pytest
 from grpclib.const import Cardinality
 
-from orbit_net.client import Connectivity
+from orbit_net._rpc.client.lifecycle import Call
+from orbit_net._rpc.transport.stream import Failure
+from orbit_net.client import ChannelSettings, Connectivity, RetrySettings
 from orbit_net.errors import RpcError
 from orbit_net.status import Status
 from support.rawpeer import OK_HEADERS, OK_TRAILERS, message, scripted
@@ -13,6 +15,8 @@ from support.settle import assert_no_leaks, connections_of, until
 pytestmark = pytest.mark.anyio
 
 REFUSED = 7
+HEDGED = {"methodConfig": [{"name": [{}], "hedgingPolicy": {"maxAttempts": 2, "hedgingDelay": "5s"}}]}
+EACH_POLICY = pytest.mark.parametrize("config", [None, HEDGED], ids=["plain", "hedged"])
 
 
 def server_of(*connections):
@@ -114,9 +118,9 @@ async def test_refused_request_without_messages_is_retried_transparently():
         await assert_no_leaks(channel)
 
 
-async def test_second_refused_stream_fails_the_call_as_unavailable():
+async def test_sixth_refused_stream_fails_the_call_as_unavailable(virtual_time):
     async def first(peer, served):
-        for _ in range(2):
+        for _ in range(6):
             stream_id, _, _ = await peer.request()
             await peer.send(peer.reset(stream_id, REFUSED))
         await answer(peer, served)
@@ -128,6 +132,79 @@ async def test_second_refused_stream_fails_the_call_as_unavailable():
         assert raised.value.status is Status.UNAVAILABLE
         assert await stub.unary(b"y") == b"y"
         assert served == [("/test.Echo/Unary", message(b"y"))]
+        await assert_no_leaks(channel)
+
+
+async def go_away(peer, served):
+    await peer.request()
+    served.append(anyio.current_time())
+    await peer.send(peer.goaway(0))
+
+
+@EACH_POLICY
+async def test_call_that_five_connections_refuse_is_served_once_by_the_sixth(virtual_time, config):
+    script, served = server_of(*[go_away] * 5, answer)
+    async with scripted(script, service_config=config) as (channel, stub):
+        assert await stub.unary(b"x") == b"x"
+        assert served[5:] == [("/test.Echo/Unary", message(b"x"))]
+        assert served[4] - served[0] == pytest.approx(0.13, rel=0.2)
+        await assert_no_leaks(channel)
+
+
+@EACH_POLICY
+@pytest.mark.parametrize(("timeout", "requests"), [(None, 6), (0.08, 4)])
+async def test_endless_refusals_end_as_unavailable_within_the_deadline(virtual_time, config, timeout, requests):
+    script, served = server_of(*[go_away] * 9)
+    async with scripted(script, service_config=config) as (channel, stub):
+        with pytest.raises(RpcError, match="GOAWAY") as raised:
+            await stub.unary(b"x", timeout=timeout)
+        assert (raised.value.status, len(served)) == (Status.UNAVAILABLE, requests)
+        await assert_no_leaks(channel)
+
+
+@EACH_POLICY
+@pytest.mark.parametrize("ending", ["cancel", "close"])
+async def test_call_that_ends_during_the_delay_is_not_sent_again(virtual_time, config, ending):
+    async def call():
+        with pytest.raises(RpcError, match="closed"):
+            await stub.unary(b"x")
+
+    script, served = server_of(*[go_away] * 9)
+    async with scripted(script, service_config=config) as (channel, stub):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(call)
+            await anyio.sleep(0.07)
+            (channel.close if ending == "close" else tasks.cancel_scope.cancel)()
+        await anyio.sleep(1)
+        assert len(served) == 4
+        await assert_no_leaks(channel)
+
+
+async def test_single_message_above_the_replay_buffer_is_retried_transparently():
+    script, served = server_of(go_away, answer)
+    async with scripted(script, settings=ChannelSettings(retry=RetrySettings(call_buffer=10))) as (channel, stub):
+        assert await (call := stub.unary(b"x" * 99)) == b"x" * 99
+        assert served[1:] == [("/test.Echo/Unary", message(b"x" * 99))]
+        assert (call._call._call.replay.messages, channel.retries.budget.used) == ([], 0)
+        await assert_no_leaks(channel)
+
+
+async def test_call_that_is_never_sent_ends_without_a_deadline(virtual_time, monkeypatch):
+    def lose(call, connection):
+        stream = begin(call, connection)
+        stream.fail(Failure(Status.UNAVAILABLE, "lost", unprocessed=True, unsent=True))
+        times.append(anyio.current_time())
+        return stream
+
+    async def ignore(peer, served):
+        pass
+
+    times, begin = [], Call.begin
+    monkeypatch.setattr(Call, "begin", lose)
+    async with scripted(server_of(ignore)[0]) as (channel, stub):
+        with pytest.raises(RpcError, match="lost"):
+            await stub.unary(b"x", wait_for_ready=True)
+        assert (len(times), times[-1] - times[0]) == (21, pytest.approx(4.13, rel=0.2))
         await assert_no_leaks(channel)
 
 

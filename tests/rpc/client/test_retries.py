@@ -11,6 +11,7 @@ from grpclib.events import RecvInitialMetadata, RecvTrailingMetadata, listen
 from orbit_net._rpc.client.retry.budget import ReplayBudget, ReplayBuffer, Throttle
 from orbit_net._rpc.client.retry.retry import RetryState, backoff, read_pushback
 from orbit_net._rpc.http2 import HeaderBlock
+from orbit_net._rpc.transport.stream import Failure
 from orbit_net.client import (
     Channel,
     ChannelSettings,
@@ -217,11 +218,11 @@ async def test_disabling_retries_keeps_transparent_retries():
         assert await stub.having(retry=False).unary(b"x") == b"fine"
 
 
-async def test_only_the_second_refused_stream_counts_as_a_retry_attempt():
-    script = Script(REFUSED, REFUSED)
+async def test_only_the_sixth_refused_stream_counts_as_a_retry_attempt():
+    script = Script(*[REFUSED] * 6)
     async with served(script) as (_, stub, delays):
-        assert await while_delays_end(delays, 1, stub.unary(b"x")) == b"fine"
-        assert [number for number, _ in script.seen] == [0, 0, 1]
+        assert await while_delays_end(delays, 5, stub.unary(b"x")) == b"fine"
+        assert [number for number, _ in script.seen] == [0] * 6 + [1]
 
 
 async def test_server_pushback_sets_the_retry_delay():
@@ -843,11 +844,16 @@ def test_retry_state_denies_retries_once_the_throttle_closes():
     assert retries.previous == 1
 
 
-def test_transparent_retries_are_unlimited_if_unsent_and_otherwise_one():
+def test_transparent_retries_are_paced_and_limited_separately_for_refused_and_unsent_attempts():
+    def delays(count, **proof):
+        return [
+            retries.transparent_delay(Failure(Status.UNAVAILABLE, "", **proof), 0, None, MIDDLE) for _ in range(count)
+        ]
+
     retries = RetryState(None, None)
-    assert all(retries.take_transparent(unsent=True) for _ in range(100))
-    assert [retries.take_transparent(unsent=False) for _ in range(3)] == [True, False, False]
-    assert retries.take_transparent(unsent=True)
+    assert delays(1) == [None]
+    assert delays(6, unprocessed=True) == pytest.approx([0, 0.01, 0.03, 0.09, 0.25, None])
+    assert delays(21, unprocessed=True, unsent=True) == pytest.approx([0, 0.01, 0.03, 0.09, *[0.25] * 16, None])
     assert retries.previous == 0
 
 

@@ -119,13 +119,16 @@ class ReplayBuffer:
 
     A call is committed when response headers arrive or the buffer exceeds its budget. ``ended`` means that the request
     is complete. Invariant: the messages are charged to ``budget.used`` exactly while the call is uncommitted.
+
+    A request that is a single message stays in ``messages`` even if it exceeds the budget, until :meth:`commit` is
+    called. Only a transparent retry uses it.
     """
 
-    __slots__ = ("_budget", "_messages", "_size", "committed", "ended")
+    __slots__ = ("_budget", "_size", "committed", "ended", "messages")
 
     def __init__(self, budget: ReplayBudget) -> None:
         self._budget = budget
-        self._messages: list[bytes] = []
+        self.messages: list[bytes] = []
         self._size = 0
         self.committed = False
         self.ended = False
@@ -139,11 +142,14 @@ class ReplayBuffer:
         size = len(message) + _OVERHEAD
         if self._size + size > budget.call_limit or budget.used + size > budget.channel_limit:
             # gRFC A6: the call continues without retries. A partial buffer is useless, so drop it.
+            is_whole = end and not self.messages
             self.commit()
+            if is_whole:
+                self.messages.append(message)
         else:
             self._size += size
             budget.used += size
-            self._messages.append(message)
+            self.messages.append(message)
 
     def record_end(self) -> None:
         """Record the end of the request."""
@@ -152,14 +158,14 @@ class ReplayBuffer:
     def commit(self) -> None:
         """Commit the call: drop the buffer, which rules out further attempts."""
         self.committed = True
-        if self._messages:
+        if self.messages:
             self._budget.used -= self._size
             self._size = 0
-            self._messages = []
+            self.messages = []
 
     def send_again(self, stream: TransportStream) -> None:
         """Replay the request on a new stream."""
-        messages = self._messages
+        messages = self.messages
         # No backpressure is needed: the budget bounds what is queued here.
         for message in messages[:-1]:
             stream.send(message)
@@ -236,8 +242,8 @@ class ChannelRetries:
         """Resume all waiting calls immediately, so that they fail on the closed channel."""
         # Set this first, or the resumed calls would schedule further attempts.
         self.closed = True
-        for call in list(self._delays):
-            self.remove(call)
+        while self._delays:  # resuming a hedged call may remove its delayed attempts
+            self.remove(call := next(iter(self._delays)))
             call.resume()
 
     def due(self, call: Delayed) -> None:

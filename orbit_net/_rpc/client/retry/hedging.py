@@ -50,6 +50,7 @@ class Attempt:
     __slots__ = (
         "_owner",
         "cause",
+        "delayed",
         "fields",
         "hash_key",
         "number",
@@ -78,7 +79,7 @@ class Attempt:
         self.stream: TransportStream | None = None
         self.refusal: Failure | None = None
         self.cause: BaseException | None = None
-        self.waiting = False
+        self.waiting = self.delayed = False
         self._owner = owner
 
     # --- called by the transport and the connection ----------------------------------------------
@@ -103,6 +104,11 @@ class Attempt:
     def set(self) -> None:
         """Handle an event on the stream."""
         self._owner.notice(self)
+
+    def resume(self) -> None:
+        """Start a transparent retry, whose delay has elapsed."""
+        self.delayed = False
+        self._owner.submit_attempt(self)
 
     # --- state -----------------------------------------------------------------------------------
 
@@ -154,7 +160,7 @@ class Attempt:
             stream.release()
 
     def __repr__(self) -> str:
-        state = "waiting" if self.waiting else "refused" if self.stream is None else repr(self.stream)
+        state = "waiting" if self.waiting or self.delayed else "refused" if self.stream is None else repr(self.stream)
         return f"<Attempt {self.number} {state}>"
 
 
@@ -421,14 +427,15 @@ class HedgedCall:
         )
         self._attempts.append(attempt)
         try:
-            self._submit(attempt)
+            self.submit_attempt(attempt)
         except ConfigurationError:  # the channel is not open: the next operation must raise this too
             self._attempts.remove(attempt)
             self._hedges.sent -= 1
             raise
         return True
 
-    def _submit(self, attempt: Attempt) -> None:
+    def submit_attempt(self, attempt: Attempt) -> None:
+        """Request a stream for ``attempt``."""
         attempt.waiting = True
         self._transport.submit(attempt)
 
@@ -537,14 +544,12 @@ class HedgedCall:
 
     def _survives(self, attempt: Attempt) -> bool:
         """Handle a failed attempt. Return whether the call continues without it."""
-        status, stream = attempt.failed, attempt.stream
+        status = attempt.failed
         assert status is not None
         if self.committed:
             return False
         # A transparent retry does not count against the policy (gRFC A6, "Transparent Retries").
-        if stream is not None and self._retries_transparently(stream):
-            attempt.release()
-            self._submit(attempt)
+        if self._retry_transparently(attempt):
             return True
         pushback = attempt.pushback
         if not self._hedges.failed(status, pushback):
@@ -561,12 +566,21 @@ class HedgedCall:
         self._after(pushback)
         return True
 
-    def _retries_transparently(self, stream: TransportStream) -> bool:
-        """Return whether an attempt that never reached the server application is sent again."""
-        failure = stream.failure
-        if failure is None or not failure.unprocessed or self._retries.closed:
+    def _retry_transparently(self, attempt: Attempt) -> bool:
+        """Send an attempt again if it never reached the server application, and return whether it is."""
+        failure, retries = None if attempt.stream is None else attempt.stream.failure, self._retries
+        if failure is None or retries.closed:
             return False
-        return self._transparent.take_transparent(unsent=failure.unsent)
+        delay = self._transparent.transparent_delay(failure, self._timers.now(), self._call.deadline, retries.random)
+        if delay is None:
+            return False
+        attempt.release()
+        if delay:
+            attempt.delayed = True
+            retries.add(attempt, delay)
+        else:
+            self.submit_attempt(attempt)
+        return True
 
     # --- the choice ------------------------------------------------------------------------------
 
@@ -651,6 +665,9 @@ class HedgedCall:
         if attempt.waiting:
             attempt.waiting = False
             self._transport.withdraw(attempt)
+        elif attempt.delayed:
+            attempt.delayed = False
+            self._retries.remove(attempt)
 
     def _cancel_pending(self) -> None:
         """Withdraw the queued attempts and cancel the timers."""

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.retry.budget import Throttle
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.transport.stream import Failure
     from orbit_net._rpc.transport.timers import Timers
     from orbit_net.status import Status
 
@@ -30,6 +31,14 @@ def attempt_headers(timers: Timers, deadline: float | None, previous: int) -> Se
 
 _JITTER: Final = 0.2
 _NEVER: Final = -1.0
+_MAX_REFUSED: Final = 5
+"""Transparent retries of a call that reached the server's transport. gRFC A6 allows one, but a proxy that reloads can
+refuse a call on two connections in a row."""
+_MAX_UNSENT: Final = 20
+"""Transparent retries of a call that never left the client. gRFC A6 has no limit, so a call without a deadline would
+never end if the server dropped each new connection."""
+_TRANSPARENT_DELAYS: Final = (0.0, 0.01, 0.03, 0.09, 0.25)
+"""Seconds before each transparent retry of one kind. The last value repeats."""
 
 
 def backoff(policy: RetryPolicy, retry: int, random: Random) -> float:
@@ -58,25 +67,34 @@ class RetryState:
     policy.
     """
 
-    __slots__ = ("_attempts", "_policy", "_since_pushback", "_throttle", "previous", "transparent")
+    __slots__ = ("_attempts", "_policy", "_refused", "_since_pushback", "_throttle", "_unsent", "previous")
 
     def __init__(self, policy: RetryPolicy | None, throttle: Throttle | None, max_attempts: int = MAX_ATTEMPTS) -> None:
         self._attempts = 1 if policy is None else min(policy.max_attempts, max_attempts)
         self.previous = 0
-        self.transparent = False
+        self._refused = self._unsent = 0
         self._policy = policy
         self._throttle = throttle
         self._since_pushback = 0
 
-    def take_transparent(self, *, unsent: bool) -> bool:
-        """Return whether an attempt that the server application never saw is retried transparently.
+    def transparent_delay(self, failure: Failure, now: float, deadline: float | None, random: Random) -> float | None:
+        """Count a transparent retry after ``failure``, and return the seconds until it starts.
 
-        It always is if it never left the client, and once per call if it reached the server's transport.
+        Return None if the server may have processed the attempt, no such retry is left, or it would miss ``deadline``.
         """
-        if unsent:
-            return True
-        used, self.transparent = self.transparent, True
-        return not used
+        used, limit = (self._unsent, _MAX_UNSENT) if failure.unsent else (self._refused, _MAX_REFUSED)
+        if not failure.unprocessed or used == limit:
+            return None
+        delay = _TRANSPARENT_DELAYS[min(used, len(_TRANSPARENT_DELAYS) - 1)]
+        if delay:
+            delay *= random.uniform(1 - _JITTER, 1 + _JITTER)
+            if deadline is not None and now + delay >= deadline:
+                return None
+        if failure.unsent:
+            self._unsent += 1
+        else:
+            self._refused += 1
+        return delay
 
     def eligible(self, status: Status) -> bool:
         """Return whether the policy allows a retry after ``status``, ignoring the throttle and pushback."""

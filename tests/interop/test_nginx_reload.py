@@ -1,0 +1,148 @@
+"""Calls through nginx while it reloads. Run with ``-s`` to see the counts, and set ``RELOADS`` for a longer run."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+import signal
+import subprocess
+from collections import Counter
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import anyio
+import pytest
+
+from orbit_net.client import Channel, WebProtocol
+from orbit_net.errors import RpcError
+from orbit_net.server import Server
+from orbit_net.status import Status
+from support.certificates import Site
+from support.echo import Echo, EchoStub, RawCodec
+from support.etcd_server import free_ports
+
+NGINX = shutil.which("nginx", path="/usr/sbin:/usr/bin:/usr/local/sbin:/usr/local/bin")
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.stress,
+    pytest.mark.skipif(NGINX is None, reason="nginx is not installed: apt-get install nginx-light"),
+]
+
+RELOADS = int(os.environ.get("RELOADS", "20"))
+CALLERS = 4
+"""Tasks that call without pause on each channel."""
+LARGE = 300_000
+"""Bytes of every 20th request: more than a call's retry buffer."""
+
+CONFIG = """
+daemon off;
+user root;
+worker_processes 2;
+pid {root}/pid;
+error_log {root}/error.log notice;
+events {{ worker_connections 1024; }}
+http {{
+    access_log off;
+    client_body_temp_path {root}/body;
+    proxy_temp_path {root}/proxy;
+    fastcgi_temp_path {root}/fastcgi;
+    uwsgi_temp_path {root}/uwsgi;
+    scgi_temp_path {root}/scgi;
+    upstream native {{ server {upstream}; keepalive 64; }}
+    upstream web {{ server {upstream}; keepalive 64; }}
+    server {{
+        listen 127.0.0.1:{http1};
+        listen 127.0.0.1:{http2} http2;
+        listen 127.0.0.1:{tls} ssl http2;
+        ssl_certificate {root}/server.crt;
+        ssl_certificate_key {root}/server.key;
+        ssl_protocols TLSv1.3;
+        location / {{ grpc_pass grpc://native; }}
+        location /web/ {{ proxy_pass http://web/; proxy_http_version 1.1; proxy_set_header Connection ""; }}
+    }}
+}}
+"""
+
+
+class Counting(Echo):
+    """Counts the runs of each call, and responds with its name."""
+
+    def __init__(self):
+        self.runs = Counter()
+
+    async def unary(self, request):
+        name = request.rstrip(b"\0")
+        self.runs[name] += 1
+        return name
+
+
+@asynccontextmanager
+async def nginx(root, **values):
+    """Yield a function that reloads nginx, and returns when the old workers have started to shut down."""
+
+    async def logged(text, count):
+        while log.read_text().count(text) < count:
+            assert process.poll() is None, log.read_text()
+            await anyio.sleep(0.01)
+
+    async def reload():
+        before = log.read_text().count("gracefully shutting down")
+        process.send_signal(signal.SIGHUP)
+        await logged("gracefully shutting down", before + 2)
+
+    config, log = root / "nginx.conf", root / "error.log"
+    config.write_text(CONFIG.format(root=root, **values))
+    log.touch()
+    with subprocess.Popen([NGINX, "-p", root, "-e", log, "-c", config], stderr=subprocess.DEVNULL) as process:
+        try:
+            await logged("start worker process ", 2)
+            yield reload
+        finally:
+            process.terminate()
+
+
+def channels(site, ports):
+    """Yield a name and a channel for each protocol and HTTP version, with and without TLS."""
+    for name, version, secure in itertools.product(("grpc", "grpc-web", "connect"), ("2", "1.1"), (False, True)):
+        if (name, version) != ("grpc", "1.1"):
+            port = ports["tls" if secure else f"http{version[0]}"]
+            url = f"http{'s' * secure}://127.0.0.1:{port}{'' if name == 'grpc' else '/web'}"
+            protocol = name if name == "grpc" else WebProtocol(name, http_version=version)
+            tls = site.for_client() if secure else None
+            yield f"HTTP/{version} {name}{' TLS' * secure}", Channel(url, protocol=protocol, tls=tls, codec=RawCodec())
+
+
+async def test_reloads_repeat_no_call_and_lose_none_over_http2(tmp_path):
+    service, site, numbers = Counting(), Site(tmp_path), itertools.count()
+    ports = dict(zip(("http1", "http2", "tls"), free_ports(3), strict=True))
+    answered, lost, done = Counter(), [], anyio.Event()
+
+    async def call(kind, stub):
+        while not done.is_set():
+            number = next(numbers)
+            name = b"%d" % number
+            try:
+                assert await stub.unary(name if number % 20 else name.ljust(LARGE, b"\0")) == name
+                answered[kind] += 1
+            except RpcError as error:
+                lost.append((kind, error.status, error.message, service.runs[name]))
+
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(Server([service], codec=RawCodec(), web=True))
+        [upstream] = await server.listen("127.0.0.1:0")
+        reload = await stack.enter_async_context(nginx(tmp_path, upstream=upstream, **ports))
+        stubs = {kind: EchoStub(await stack.enter_async_context(channel)) for kind, channel in channels(site, ports)}
+        async with anyio.create_task_group() as tasks:
+            for (kind, stub), _ in itertools.product(stubs.items(), range(CALLERS)):
+                tasks.start_soon(call, kind, stub)
+            for _ in range(RELOADS):
+                await reload()
+            done.set()
+
+    print("answered:", dict(answered), "lost:", *Counter(lost).items(), sep="\n")
+    assert max(service.runs.values()) == 1
+    assert [each for each in lost if each[0].startswith("HTTP/2")] == []
+    # An HTTP/1.1 request can cross the close of its connection, and nothing then proves that it was not processed.
+    assert {(status, runs) for _, status, _, runs in lost} <= {(Status.UNAVAILABLE, 0)}
+    assert min(answered[kind] for kind in stubs) >= RELOADS
