@@ -53,12 +53,14 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 from grpclib.exceptions import ProtocolError as GrpclibProtocolError
 from h2.errors import ErrorCodes
-from multidict import MultiDictProxy
+from multidict import CIMultiDict, CIMultiDictProxy, MultiDictProxy
 
 from orbit_net._base.log.escape import printable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+
+    from multidict import MultiMapping
 
 __all__ = [
     "AddressableNotFound",
@@ -225,6 +227,13 @@ class InvocationFailed(OrbitError):
         self.platform = platform
 
 
+class _HttpHeaders(CIMultiDict[str]):
+    """The headers of an HTTP response. Pickles refer to this class by name."""
+
+    def __repr__(self) -> str:
+        return f"<HTTP headers {', '.join(self)}>"  # values may be secret
+
+
 class RpcError(GRPCError, OrbitError):
     """A call ended with a status other than OK. The channel remains usable.
 
@@ -238,6 +247,15 @@ class RpcError(GRPCError, OrbitError):
         details: Bytes, or the result of the channel's status details codec.
         trailing_metadata: The custom trailers; empty if none arrived.
         unpack: Decodes ``details`` for :attr:`rich_details`.
+    """
+
+    http_status: int | None = None
+    """The status code of the HTTP response, such as 429 from a gateway; None if no response arrived."""
+    http_headers: MultiMapping[str] = CIMultiDictProxy(CIMultiDict())
+    """The headers of that response, such as ``Retry-After`` or ``Location``.
+
+    Names match in any case, and ``getall(name)`` returns repeated values. Values may be secret, so neither the error's
+    text nor the ``repr`` of this mapping has them.
     """
 
     def __new__(cls, status: Status, *_args: Any, **_options: Any) -> Self:  # noqa: D102 - as __init__

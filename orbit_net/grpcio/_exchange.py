@@ -17,7 +17,7 @@ from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._rpc.client.retry.attempt_timeout import DEADLINE_MESSAGE
 from orbit_net._rpc.codec.codec import run_serializer
 from orbit_net._rpc.deadline import inherited_deadline
-from orbit_net.client import RawPath, detached
+from orbit_net.client import RawMetadata, RawPath, detached
 from orbit_net.errors import MetadataError, OrbitError, RpcError
 from orbit_net.grpcio._common import CODE_OF, ENCODING_OF, decode, to_native
 from orbit_net.grpcio._credentials import providers_of
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from grpclib.const import Cardinality
 
-    from orbit_net.client import Channel, ClientStream, RawMetadata
+    from orbit_net.client import Channel, ClientStream
     from orbit_net.grpcio._types import CallCredentials
     from orbit_net.grpcio._typing import DeserializingFunction, SerializingFunction
 
@@ -142,6 +142,7 @@ class Exchange:
     response: bytes | None = None
     ending: Ending | None = None
     deadline: float | None = None
+    _page_headers: RawMetadata | None = None  # of a response that is not gRPC, such as a gateway's 429
 
     def __init__(
         self,
@@ -215,7 +216,8 @@ class Exchange:
         return None if self.deadline is None else max(self.deadline - monotonic(), 0)
 
     def initial_metadata(self) -> RawMetadata | None:
-        return None if self.stream is None else self.stream.raw_initial_metadata
+        metadata = None if self.stream is None else self.stream.raw_initial_metadata
+        return self._page_headers if metadata is None else metadata
 
     def trailing_metadata(self) -> RawMetadata | None:
         return None if self.stream is None else self.stream.raw_trailing_metadata
@@ -304,6 +306,9 @@ class Exchange:
             if not isinstance(error, OrbitError):
                 _log.error("a call of %s failed", self.method._path, exc_info=error)
             return Ending(StatusCode.INTERNAL, f"{type(error).__name__}: {error}")
+        if error.http_headers and self.initial_metadata() is None:
+            fields = [(name.encode(), value.encode()) for name, value in error.http_headers.items()]
+            self._page_headers = RawMetadata.received(fields)
         code, message = CODE_OF[error.status], error.message or ""
         if code is StatusCode.DEADLINE_EXCEEDED and message.partition(";")[0] == DEADLINE_MESSAGE:
             return Ending(code, "Deadline Exceeded", message)

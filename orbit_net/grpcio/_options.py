@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.transport.connection import Connection
     from orbit_net._rpc.transport.credentials import Credentials
-    from orbit_net.client import Balancing, TlsConfig
+    from orbit_net.client import Balancing, TlsConfig, WebProtocol
     from orbit_net.grpcio._credentials import Security
 
 _log = logging.getLogger("orbit_net.grpcio")
@@ -205,18 +205,25 @@ async def _require_local(kind: LocalConnectionType, connection: Connection) -> N
         raise ConnectError(f"local credentials of type {kind.name} do not allow a connection to {connection.peer}")
 
 
-def _protocol(options: _Options, target: str, *, secure: bool) -> tuple[str, str]:
-    """Return the protocol and the target. A path after the protocol's name, as in ``connect/api``, is the prefix."""
+_PROTOCOLS: Final = ("grpc", "grpc-web", "connect", "grpc-web+h2", "connect+h2")
+
+
+def _protocol(options: _Options, target: str, *, secure: bool) -> tuple[str | WebProtocol, str]:
+    """Return the protocol and the target. In ``connect+h2/api``, ``+h2`` selects HTTP/2 and the path is the prefix."""
     chosen = options.text("orbit_net.protocol") or os.environ.get("ORBIT_NET_PROTOCOL") or "grpc"
     name, slash, prefix = chosen.strip().partition("/")
-    if name.lower() not in ("grpc", "grpc-web", "connect"):
-        raise invalid_argument("orbit_net.protocol or ORBIT_NET_PROTOCOL", chosen, "grpc, grpc-web or connect")
+    if (name := name.lower()) not in _PROTOCOLS:
+        raise invalid_argument("orbit_net.protocol or ORBIT_NET_PROTOCOL", chosen, f"one of {', '.join(_PROTOCOLS)}")
     if slash:
         address = parse_target(target)
         if not isinstance(address, TcpAddress):
             raise ConfigurationError(f"the protocol {chosen!r} has a path, which needs a host and a port as the target")
         target = f"{'https' if secure else 'http'}://{address.authority}/{prefix}"
-    return name.lower(), target
+    if not name.endswith("+h2"):
+        return name, target
+    from orbit_net._rpc.client.web.settings import WebProtocol  # noqa: PLC0415 - native channels do not load it
+
+    return WebProtocol("connect" if name == "connect+h2" else "grpc-web", http_version="2"), target
 
 
 def _failing_channel(status: Status, error: ConfigurationError) -> Channel:

@@ -25,7 +25,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.client.interceptors import Interception
 from orbit_net._rpc.client.lifecycle import DELIVERED
 from orbit_net._rpc.client.request_sender import RequestSender
-from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of
+from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of, with_http_head
 from orbit_net._rpc.client.stream import headers_of
 from orbit_net._rpc.codec.codec import decode_failure
 from orbit_net._rpc.deadline import in_steps
@@ -663,7 +663,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             trailers = self.trailing_metadata
             details = self._hooks.built_in.decode_details(outcome)
             unpack = _unpack if isinstance(details, bytes) else None
-            raise RpcError(outcome.status, outcome.message, details, trailing_metadata=trailers, unpack=unpack)
+            # In no local variable, which would form a reference cycle with the traceback.
+            raise with_http_head(
+                RpcError(outcome.status, outcome.message, details, trailing_metadata=trailers, unpack=unpack), stream
+            )
 
     def _ending(self) -> tuple[Status, str | None]:
         """Return the final status and message, including one that has arrived but that the application has not read."""

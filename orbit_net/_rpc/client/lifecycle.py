@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from h2.errors import ErrorCodes
 
-from orbit_net._rpc.client.response import CLOSED, outcome_of, refusal_of
+from orbit_net._rpc.client.response import CLOSED, outcome_of, refusal_of, with_http_head
 from orbit_net._rpc.client.retry.attempt_timeout import (
     DEADLINE_MESSAGE,
     AttemptTimeout,
@@ -368,7 +368,10 @@ class Call:
             self._stop_picking()
             if not self._back_off(failure.status, None):
                 self.finish(failure)
-        elif not stream.ended and stream.failure is None:
+            return
+        if hasattr(stream, "end_if_decided"):  # a web response has its status before its body ends
+            stream.end_if_decided()
+        if not stream.ended and stream.failure is None:
             stream.reset(ErrorCodes.CANCEL)
             stream.fail(failure)
 
@@ -516,7 +519,7 @@ class Call:
         assert failure is not None
         if failure is _ABORTED and self._cause is not None:
             return self._cause
-        return error_by(failure, self._cause, self._attempt_deadline)
+        return with_http_head(error_by(failure, self._cause, self._attempt_deadline), self.stream)
 
     def deliver(self, outcome: Outcome | None = None) -> None:
         """Record that the application has seen the call's end: the server's ``outcome``, or else ``failure``."""

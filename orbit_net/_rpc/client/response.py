@@ -8,13 +8,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._rpc.client.stream import http_head_of
 from orbit_net._rpc.http2.metadata import decode_binary, decode_message
 from orbit_net._rpc.http2.non_grpc_body import http_fault
 from orbit_net._rpc.transport.stream import Failure
-from orbit_net.errors import CallReset, ConnectionRefused, RpcError
+from orbit_net.errors import CallReset, ConnectionRefused, RpcError, _HttpHeaders
 from orbit_net.status import STATUS_BY_NUMBER, STATUS_BY_TEXT, Status
 
 if TYPE_CHECKING:
+    from orbit_net._rpc.client.stream import AttemptStream
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net.errors import OrbitError
 
@@ -52,6 +54,16 @@ def error_of(failure: Failure, cause: BaseException | None) -> RpcError:
     elif failure.error_code is not None:
         kind = CallReset
     return kind(failure.status, failure.message)
+
+
+def with_http_head(error: RpcError, stream: AttemptStream | None) -> RpcError:
+    """Give ``error`` the HTTP status and headers of the response on ``stream``, and return it."""
+    if (head := http_head_of(stream)) is not None:
+        error.http_status = int(head.pseudo[b":status"])
+        error.http_headers = _HttpHeaders(
+            [(key.decode("latin-1"), text.decode("latin-1")) for key, text in head.fields]
+        )
+    return error
 
 
 def outcome_of(trailers: HeaderBlock | None, headers: HeaderBlock | None = None) -> Outcome:

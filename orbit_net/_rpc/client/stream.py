@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from orbit_net._rpc.http2 import HeaderBlock
+from orbit_net._rpc.transport.stream import NonGrpcResponse
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -151,3 +152,13 @@ class StatusOnly(HeaderBlock):
 def headers_of(stream: AttemptStream) -> HeaderBlock | None:
     """Return the block with a response's initial metadata, if there is one."""
     return stream.trailers.headers if isinstance(stream.trailers, StatusOnly) else stream.headers
+
+
+def http_head_of(stream: AttemptStream | None) -> HeaderBlock | None:
+    """Return the HTTP status and headers of a response as they arrived, whatever its protocol; None before that."""
+    if stream is None:
+        return None
+    if isinstance(stream.failure, NonGrpcResponse):
+        return stream.failure.head
+    head = getattr(stream, "head", None) or stream.headers or stream.trailers  # only a web stream has ``head``
+    return head if head is not None and head.pseudo else None

@@ -54,34 +54,35 @@ def http_fault(block: HeaderBlock) -> tuple[Status, str] | None:
 class NonGrpcBody(Deframer):
     """Replaces the deframer for a non-gRPC body, and keeps its start for the status message."""
 
-    __slots__ = ("_body", "_headers")
+    __slots__ = ("_body", "headers")
 
     def __init__(self, headers: HeaderBlock) -> None:
         super().__init__(0)
-        self._headers = headers
+        self.headers = headers
         self._body = b""
 
     def feed(self, data: bytes, position: int, end: int, messages: list[bytes]) -> None:
         """Buffer the start of the body. Raises :class:`MessageError` once there is enough."""
         self._body += data[position : min(end, position + ENOUGH - len(self._body))]
         if len(self._body) >= ENOUGH:
-            raise self._error()
+            raise self.error()
 
     def finish(self, trailers: HeaderBlock | None) -> HeaderBlock:
         """Return the block with an error ``grpc-status``, or raise :class:`MessageError` with the mapped HTTP
         status.
         """
-        for block in (trailers, self._headers):
+        for block in (trailers, self.headers):
             # A non-gRPC body is never OK, whatever its grpc-status.
             if block is not None and block.get(b"grpc-status") not in (None, b"0"):
                 return block
-        raise self._error()
+        raise self.error()
 
-    def _error(self) -> MessageError:
-        fault = http_fault(self._headers)
+    def error(self) -> MessageError:
+        """Return the mapped HTTP status, with a description of the body so far."""
+        fault = http_fault(self.headers)
         assert fault is not None
         status, text = fault
-        return MessageError(status, text + describe_page(self._headers, self._body))
+        return MessageError(status, text + describe_page(self.headers, self._body))
 
 
 def describe_page(head: HeaderBlock, body: bytes) -> str:

@@ -12,6 +12,7 @@ from h2.errors import ErrorCodes
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
+from orbit_net._rpc.http2.non_grpc_body import NonGrpcBody
 from orbit_net._rpc.http2.stream import DONE
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import status_from_reset
@@ -57,6 +58,13 @@ class Failure:
     unprocessed: bool = False
     unsent: bool = False
     urgent: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NonGrpcResponse(Failure):
+    """The failure of a call whose response is not gRPC, such as a proxy's error page."""
+
+    head: HeaderBlock
 
 
 class Waiter(Protocol):
@@ -171,6 +179,11 @@ class Stream:
         # The first failure wins. A complete response is the call's result, even if the connection is then lost.
         if self.failure is not None or (complete and not failure.urgent):
             return
+        state = self.connection.wire.streams.get(self.id)
+        if state is not None and type(body := state.deframer) is NonGrpcBody and not failure.urgent:
+            # The HTTP status is the result, however the body ends.
+            error = body.error()
+            failure = NonGrpcResponse(error.status, error.reason, head=body.headers)
         self.failure = failure
         if failure.urgent:
             self.inbox.clear()

@@ -6,6 +6,7 @@ the first bytes of a peer that does not use TLS.
 
 from __future__ import annotations
 
+import socket
 import ssl
 import sys
 from contextlib import suppress
@@ -188,7 +189,7 @@ class TlsStream(ByteStream):
         self._host = host
         self._has_certificate = has_certificate
         self._allowed_alpn = protocols if needs_alpn else (*protocols, None)
-        self._closing = False
+        self._closing = self._truncated = False
         self._peer_seen = False
         self._ssl = new_engine(context, self._incoming, self._outgoing, host=host)
         self._unsent: ssl.SSLError | None = None
@@ -292,11 +293,41 @@ class TlsStream(ByteStream):
                 data = await self._transport.receive()
             except anyio.EndOfStream:
                 self._incoming.write_eof()
+                self._truncated = True  # after close_notify, nothing more is read
                 if self._closing:
                     raise
             else:
                 if not self._closing:
                     self._incoming.write(data)
+
+    @property
+    def truncated(self) -> bool:
+        """Whether the connection ended without close_notify, so that the end of its data may be missing.
+
+        :meta private:
+        """
+        return self._truncated
+
+    def has_input(self) -> bool:
+        """Return whether data, an alert or EOF has arrived, as opposed to nothing or only session tickets.
+
+        Does not block. It consumes the input, so the stream must be closed if there was any.
+
+        :meta private:
+        """
+        try:
+            if isinstance(self._transport, SocketStream):
+                with suppress(BlockingIOError):
+                    raw = self._transport._raw_socket  # noqa: SLF001 - extra() would cost system calls
+                    self._incoming.write(raw.recv(_CHUNK))
+                    raw.recv(1, socket.MSG_PEEK)  # EOF, or more than tickets can be
+                    return True
+            self._decrypt(1)
+        except ssl.SSLWantReadError:
+            return False
+        except OSError:
+            pass
+        return True
 
     def _end(self) -> NoReturn:
         if self._peer_seen or self._server:

@@ -404,3 +404,21 @@ async def test_reply_exactly_at_the_receive_limit_passes_and_one_byte_more_fails
             await stub.unary(b"")
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
         assert await stub.unary(b"") == b"x" * 10
+
+
+@pytest.mark.parametrize("end", ["headers", "body", "reset"])
+async def test_error_has_the_http_status_and_headers_of_a_gateway_and_shows_no_secret(end):
+    def answer(peer, stream_id):
+        fields = [(":status", "429"), ("content-type", "text/html"), ("retry-after", "7"), ("set-cookie", "secret")]
+        yield peer.headers(stream_id, fields, end=end == "headers")
+        if end != "headers":
+            yield peer.data(stream_id, b"slow down", end=end == "body")
+            yield peer.reset(stream_id, 2)
+
+    async with scripted(answering(answer)) as (_, stub):
+        with pytest.raises(RpcError, match="HTTP status 429") as raised:
+            await stub.unary(b"x")
+    error = raised.value
+    assert (error.status, error.http_status, error.http_headers["Retry-After"]) == (Status.UNAVAILABLE, 429, "7")
+    assert error.http_headers["set-cookie"] == "secret"
+    assert "secret" not in f"{error} {error!r} {error.http_headers!r}"

@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from time import time
 from typing import TYPE_CHECKING, Final
 
+import anyio
 from anyio import TypedAttributeProvider
 
 from orbit_net._base.aio.backend import is_loop_shutdown, wakeups
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.net")
 
+_END_GRACE: Final = 0.1
+"""Seconds, up to twice as many, that a body gets to end after its status. Only then is its connection reusable."""
+
 
 class WebConnection(ABC):
     """A :class:`ClientConnection` whose streams are HTTP exchanges.
@@ -47,7 +51,7 @@ class WebConnection(ABC):
     is_pool = True
     """Whether ``capacity`` is our own limit on HTTP/1.1 connections or requests, which a subchannel must not exceed."""
     tasks: RecurringTasks
-    _running = _closed = False
+    _running = _closed = _is_watching_ends = False
 
     def __init__(self, peer: Peer, capacity: int) -> None:
         self.peer = peer
@@ -55,6 +59,7 @@ class WebConnection(ABC):
         self.counters = Counters()
         self.new_wakeup = wakeups()
         self._streams: dict[WebClientStream, None] = {}
+        self._ending: dict[WebClientStream, None] = {}
         self._changed = Signal()
 
     @abstractmethod
@@ -145,9 +150,29 @@ class WebConnection(ABC):
             stream.start(None)
         return stream
 
+    def expect_end(self, stream: WebClientStream) -> None:
+        """End ``stream``, whose outcome has arrived, if its body does not end shortly."""
+        self._ending[stream] = None
+        if not self._is_watching_ends:
+            self._is_watching_ends = True
+            self.tasks.begin(self._watch_ends)
+
+    async def _watch_ends(self) -> None:
+        # One task for all streams, so that no call has to start a timer.
+        overdue: list[WebClientStream] = []
+        while True:
+            await anyio.sleep(_END_GRACE)
+            while overdue:
+                self._ending.pop(overdue[-1], None)
+                overdue.pop().end_early()
+            if not (overdue := list(self._ending)):
+                break
+        self._is_watching_ends = False
+
     def release(self, stream: WebClientStream) -> None:
         """Remove a stream whose call has ended."""
         del self._streams[stream]
+        self._ending.pop(stream, None)
         self.counters.failed += not stream.ended
         self._notify()
 

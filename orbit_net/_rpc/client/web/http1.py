@@ -15,6 +15,7 @@ import anyio
 import anyio.lowlevel
 import h11
 from anyio.abc import SocketAttribute
+from anyio.streams.tls import TLSAttribute
 
 from orbit_net._base.aio.backend import cancellation_probe, clock
 from orbit_net._base.aio.tasks import Signal
@@ -28,6 +29,7 @@ from orbit_net._rpc.http2.preface import is_tls
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
+from orbit_net._rpc.transport.tls_stream import TlsStream
 from orbit_net._rpc.web_format import HIGH_WATER, field_lines
 from orbit_net.errors import ConnectError, NetworkError
 from orbit_net.status import Status
@@ -46,6 +48,8 @@ if TYPE_CHECKING:
 
 _MIN_AGE: Final = 30.0
 """Seconds after which a pool ends if it is empty or the server closes a connection. The name is then resolved again."""
+_MIN_POLL: Final = 0.25
+"""Seconds between checks for expired connections, however short the server's timeout is."""
 _CLOSE_TIMEOUT: Final = 1.0
 _MAX_INTERIM: Final = 100
 """1xx responses that may precede the final one."""
@@ -53,6 +57,9 @@ _FRAMING: Final = frozenset({b"connection", b"content-length", b"keep-alive", b"
 _LASTING: Final = (b"connection", b"keep-alive")
 _PLAIN_HEAD: Final = re.compile(rb"HTTP/1\.1 200 [ -~]*\r\n((?:[\w-]+: [!-~][ -~]*(?<! )\r\n)+)\r\n")
 _FIELD: Final = re.compile(rb"([^:]+): ([^\r]+)\r\n")
+_KEEP_ALIVE: Final = re.compile(rb'(?i)(?:^|[,; ])timeout *= *"?(\d{1,9}(?:\.\d+)?)(?!\d)')
+_KEEP_ALIVE_MARGIN: Final = 1.0
+"""Seconds before the server's ``Keep-Alive: timeout`` at which an idle connection is dropped; at most half of it."""
 _MAX_PLAIN_HEAD: Final = 4_096
 _REQUEST: Final = h11.Request(method="GET", target="/", headers=[("host", "")])
 """Prepares h11 for a response, whose framing is the same for GET and POST."""
@@ -72,11 +79,11 @@ class Http1Pool(WebConnection):
         self._first = first
         self._connector = connector
         self._half_duplex = protocol.half_duplex
-        self._max_idle = min(protocol.max_idle, settings.idle_timeout or inf)
+        self._max_idle = self._idle_limit = min(protocol.max_idle, settings.idle_timeout or inf)
         self._now = clock()
         self._is_cancelled: Callable[[], int] = int
         self._idle: dict[_Socket, float] = {}
-        """The unused connections and when each expires, the earliest first."""
+        """The unused connections and when each expires, the most recently used last."""
         self._spare: dict[_Socket, None] = {}
         """The connection attempts whose calls have ended. They are used before a new one starts."""
         self._created = self._now()
@@ -104,13 +111,24 @@ class Http1Pool(WebConnection):
             self.add_idle(_Socket(self, self._first))
             while self.lives and (self._streams or (self.usable and (self._idle or self._now() < expiry))):
                 # Polled, so that no call has to start a timer.
-                with anyio.CancelScope(deadline=next(iter(self._idle.values()), self._now() + self._max_idle)):
+                latest = self._now() + max(self._max_idle, min(self._idle_limit, _MIN_POLL))
+                with anyio.CancelScope(deadline=min([latest, *self._idle.values()])):
                     await self._changed.wait()
                 for idle in [idle for idle, due in self._idle.items() if due <= self._now() or not self.usable]:
                     idle.close()
         finally:
             self.close()
             await close_stream(self._first, _CLOSE_TIMEOUT)  # its task may never have run
+
+    def note_keep_alive(self, header: bytes | None) -> None:
+        """Apply the timeout in a response's Keep-Alive header (draft-thomson-hybi-http-timeout §2.1)."""
+        if header is not None and (found := _KEEP_ALIVE.search(header)) is not None:
+            timeout = float(found[1])
+            max_idle = min(self._idle_limit, max(timeout - _KEEP_ALIVE_MARGIN, timeout / 2))
+            if change := max_idle - self._max_idle:
+                self._idle = {idle: due + change for idle, due in self._idle.items()}
+                self._max_idle = max_idle
+                self._changed.set()
 
     def release(self, stream: WebClientStream) -> None:
         super().release(stream)
@@ -133,8 +151,11 @@ class Http1Pool(WebConnection):
         elif method != b"GET":
             fields.append((b"content-length", b"%d" % len(body)))
         head = b"%s %s HTTP/1.1\r\nhost: %s\r\n%s\r\n" % (method, target, host, field_lines([*fields, *extra]))
-        chosen = self._take_idle() or (self._spare.popitem()[0] if self._spare else _Socket(self, None))
-        exchange = chosen.exchange = _Exchange(chosen, stream, is_sent=body is not None, is_safe=method == b"GET")
+        idle = self._take_idle()
+        chosen = idle or (self._spare.popitem()[0] if self._spare else _Socket(self, None))
+        # A request without side effects may be repeated if it meets the close of an idle connection (RFC 9112 §9.3.1).
+        may_repeat = method == b"GET" and idle is not None
+        exchange = chosen.exchange = _Exchange(chosen, stream, is_sent=body is not None, may_repeat=may_repeat)
         chosen.send(head + body if body else head)
         return exchange
 
@@ -186,9 +207,9 @@ class _Socket:
         self.changed = Signal()
         """Wakes the senders and the paused reader."""
         self.queued = 0
-        self.is_used = False
+        self._is_broken = False
         self._transport = transport
-        self._raw: object = None
+        self._raw: object = None if transport is None else transport.extra(SocketAttribute.raw_socket, None)
         self._send_now: Callable[[Sequence[bytes]], bool] | None = None
         self._out: list[bytes] = []
         self._wake_writer = Signal()
@@ -197,13 +218,24 @@ class _Socket:
 
     def is_stale(self) -> bool:
         """Return whether the server has closed this idle connection unnoticed, as while the event loop was blocked."""
-        if not (self.is_used and isinstance(self._raw, socket.socket)):  # a new one may have TLS tickets to read
+        if isinstance(self._transport, TlsStream):
+            return self._transport.has_input()
+        if not isinstance(self._raw, socket.socket):
             return False
         try:
             self._raw.recv(1, socket.MSG_PEEK)
         except OSError as error:
             return not isinstance(error, BlockingIOError)
         return True
+
+    def unverified_end(self) -> str | None:
+        """After EOF, return why it may have cut off a body without a length (RFC 9112 §6.3, §9.8), if it may."""
+        transport = self._transport
+        assert transport is not None
+        if isinstance(transport, TlsStream):
+            return "TLS ended without close_notify" if transport.truncated else None
+        # Such a stream of anyio raises an error instead of reporting EOF without close_notify.
+        return None if transport.extra(TLSAttribute.standard_compatible, False) else "the connection was closed"
 
     def close(self, failure: Failure | None = None) -> None:
         exchange, self.exchange = self.exchange, None
@@ -259,7 +291,7 @@ class _Socket:
             failure = exchange.feed(data)
             if failure is not None or not data:
                 return failure
-            while self.exchange is exchange and exchange.stream.full:
+            while self.exchange is exchange and exchange.stream.full and not self._is_broken:
                 await self.changed.wait()
             del exchange, data  # an idle connection must not keep its last response
 
@@ -283,7 +315,10 @@ class _Socket:
                 self.changed.set()
                 del data
         except LOST as error:
-            # A server that rejects a request may close without reading it. The reader then finds its response.
+            # A server that rejects a request may close without reading it. The reader then finds its response, and
+            # need not pause any more, since no more data can arrive.
+            self._is_broken = True
+            self.changed.set()
             await anyio.sleep(_CLOSE_TIMEOUT)
             self.close(None if self.exchange is None else self.exchange.lost(describe_loss(error)))
 
@@ -291,11 +326,11 @@ class _Socket:
 class _Exchange:
     """One request on a connection. It has no effect on the connection once that has another ``exchange``."""
 
-    def __init__(self, connection: _Socket, stream: WebClientStream, *, is_sent: bool, is_safe: bool) -> None:
+    def __init__(self, connection: _Socket, stream: WebClientStream, *, is_sent: bool, may_repeat: bool) -> None:
         self.stream = stream
         self._socket = connection
         self._is_sent = is_sent
-        self._is_safe = is_safe
+        self._may_repeat = may_repeat
         self._start = b""
         """The first bytes of the response."""
         self._burst = self._interim = 0
@@ -308,6 +343,7 @@ class _Exchange:
         http, stream = self._http, self.stream
         if http is None:
             if (whole := _whole_response(data)) is not None:
+                self._socket.pool.note_keep_alive(whole[2])
                 stream.on_head(whole[0])
                 stream.on_body(whole[1])
                 self._finish(reusable=True)
@@ -323,8 +359,13 @@ class _Exchange:
                 if type(event) is h11.Data:
                     stream.on_body(bytes(event.data))
                 elif type(event) is h11.Response:
-                    stream.on_head(_head(event.status_code, list(event.headers)))
+                    fields = list(event.headers)
+                    self._socket.pool.note_keep_alive(dict(fields).get(b"keep-alive"))
+                    stream.on_head(_head(event.status_code, fields))
                 elif type(event) is h11.EndOfMessage:
+                    if not data and (reason := self._socket.unverified_end()) is not None:
+                        text = "and without Content-Length or chunked encoding the response may be truncated"
+                        return Failure(Status.UNAVAILABLE, f"{reason}, {text}")
                     self._finish(reusable=http.their_state is h11.DONE and not any(http.trailing_data))
                     break
                 else:
@@ -340,7 +381,7 @@ class _Exchange:
         if connection.exchange is not self:
             return
         if reusable and self._is_sent and not connection.queued:
-            connection.exchange, connection.is_used = None, True
+            connection.exchange = None
             connection.pool.add_idle(connection)
             connection.changed.set()
         else:
@@ -359,7 +400,7 @@ class _Exchange:
     def lost(self, reason: str) -> Failure:
         """Return the failure for a lost connection. The server may have run the call, so only a GET is repeated."""
         when = "in the middle of the response" if self._start else "before any HTTP/1.1 response"
-        return Failure(Status.UNAVAILABLE, f"{reason} ({when})", unprocessed=self._is_safe and not self._start)
+        return Failure(Status.UNAVAILABLE, f"{reason} ({when})", unprocessed=self._may_repeat and not self._start)
 
     def resume(self) -> None:
         self._socket.changed.set()
@@ -400,8 +441,8 @@ def _head(status: int, fields: list[Field]) -> HeaderBlock:
     return head
 
 
-def _whole_response(data: bytes) -> tuple[HeaderBlock, bytes] | None:
-    """Return the head and the body if ``data`` is exactly one ordinary, successful response on a lasting connection.
+def _whole_response(data: bytes) -> tuple[HeaderBlock, bytes, bytes | None] | None:
+    """Return the head, body and Keep-Alive header if ``data`` is exactly one ordinary 200 on a lasting connection.
 
     Fast path: h11, which takes all other responses, costs more than a third of a small call.
     """
@@ -411,7 +452,7 @@ def _whole_response(data: bytes) -> tuple[HeaderBlock, bytes] | None:
     framing = [field for field in fields if field[0] in _FRAMING and field[0] != b"keep-alive" and field != _LASTING]
     if framing != [(b"content-length", b"%d" % (len(data) - found.end()))]:
         return None
-    return _head(200, fields), data[found.end() :]
+    return _head(200, fields), data[found.end() :], dict(fields).get(b"keep-alive")
 
 
 def _describe_start(start: bytes) -> str:

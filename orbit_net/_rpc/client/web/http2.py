@@ -8,6 +8,7 @@ from h2.errors import ErrorCodes
 
 from orbit_net._rpc.client.response import CLOSED
 from orbit_net._rpc.client.web.connection import WebConnection, unsent
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -78,24 +79,34 @@ class _Exchange:
         self._stream = stream
         self._has_head = False
         self._credit = 0
+        self._missing: int | None = None
+        """Bytes of the body that are due according to its content-length."""
         raw.watch(self)
         raw.connection.wire.expect_message(raw.id)
 
     def set(self) -> None:
         raw, stream = self._raw, self._stream
         if not self._has_head and (head := raw.headers or raw.trailers) is not None:
-            self._has_head = True
+            self._has_head, self._missing = True, head.content_length
             stream.on_head(head)
         while raw.inbox:
             data = raw.inbox.popleft()
             self._credit += len(data)
+            if self._missing is not None:
+                self._missing -= len(data)
             stream.on_body(data)
         if raw.failure is not None:
+            # A body that exceeds its content-length is a protocol error (INTERNAL), and never complete.
+            if self._missing == 0 and (raw.failure.error_code is not None or raw.failure.status is Status.UNAVAILABLE):
+                stream.end_early()
             stream.fail(raw.failure)
         elif raw.ended:
             stream.on_end()
-        elif not stream.full:
-            self.resume()
+        else:
+            if self._missing == 0 and not stream.done:
+                stream.connection.expect_end(stream)
+            if not stream.full:
+                self.resume()
 
     def resume(self) -> None:
         raw, credit, self._credit = self._raw, self._credit, 0

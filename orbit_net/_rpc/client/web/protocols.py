@@ -36,6 +36,8 @@ _STATUS_SLACK: Final = 8
 _MAX_URL: Final = 4_096
 """Bytes of a GET's path and query. A longer request is posted, since common servers allow 8 KiB for the whole head."""
 _MAX_MILLISECONDS: Final = 9_999_999_999
+_NOT_IN_ERRORS: Final = (b"trailer-", b"set-cookie", b"location")
+"""Headers that a Connect error's metadata omits: those that it has as trailers, and those that may hold secrets."""
 
 
 class Adapter(WebClientStream):
@@ -72,6 +74,9 @@ class Adapter(WebClientStream):
         encoding = (self._head.get(self.encoding_header) or b"identity").lower()
         self._initial = HeaderBlock([(b"grpc-encoding", encoding), *metadata_fields(fields)], 0)
         self._initial.content_length = self._head.content_length
+
+    def _has_outcome(self) -> bool:
+        return self._foreign
 
     def _read_page(self, data: bytes) -> None:
         self._body += data[:ENOUGH]
@@ -177,6 +182,11 @@ class _Enveloped(Adapter):
             self._deliver(envelopes.take())
         if len(envelopes.found) + (not envelopes.between_messages) > 1:
             raise _after_status()
+        if envelopes.found:
+            self.connection.expect_end(self)
+
+    def _has_outcome(self) -> bool:
+        return self._foreign or bool(self._envelopes.found)
 
     def _read_end(self) -> list[Field]:
         envelopes = self._envelopes
@@ -210,6 +220,10 @@ class GrpcWebClient(_Enveloped):
         self._has_body = self._has_body or bool(data)
         super()._read_body(data)
 
+    def _has_outcome(self) -> bool:
+        # OK in the head does not count, because messages and another status may have been cut off.
+        return super()._has_outcome() or (not self._has_body and self._head.get(b"grpc-status") not in (None, b"0"))
+
     def _read_end(self) -> list[Field]:
         status = self._head.get(b"grpc-status")
         # A foreign response is never OK, whatever its grpc-status. Traefik adds empty trailers to a status in the head.
@@ -233,6 +247,11 @@ class _Connect(Adapter):
     def _request(self, template: HeaderTemplate, fields: Sequence[Field], body: bytes | None) -> None:
         converted = [_timeout_field(field[1]) if field[0] == b"grpc-timeout" else field for field in fields]
         super()._request(template, converted, body)
+
+    def _error_metadata(self) -> list[Field]:
+        # Connect's servers send an error's metadata as headers, and its clients put all headers on the error.
+        fields = trailing_metadata(metadata_fields(self._head.fields))
+        return [field for field in fields if not field[0].startswith(_NOT_IN_ERRORS)]
 
 
 def _timeout_field(value: bytes) -> Field:
@@ -297,6 +316,20 @@ class ConnectUnaryClient(_Connect):
         elif size > _STATUS_SLACK * limit:
             raise headers_too_large(limit)
         self._body += data
+
+    def _has_outcome(self) -> bool:
+        """A binary message can be cut between any two fields. Only compressed data and a JSON object show their end."""
+        if self._foreign:
+            return True
+        assert self._initial is not None
+        body, encoding = bytes(self._body), self._initial.encoding
+        try:
+            if encoding is None:
+                return self._template.content_type.endswith(b"/json") and isinstance(read_json(body), dict)
+            decompress(body, encoding, self._template.settings.accept_compression, self._limit)
+        except (ValueError, MessageError):
+            return False
+        return True
 
     def _read_end(self) -> list[Field]:
         if self._initial is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
+from dataclasses import replace
 from time import time
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -83,6 +84,8 @@ class WebClientStream(ABC):
     first message, or when the application waits for the metadata of a streaming call.
     """
 
+    head: HeaderBlock | None = None
+    """The HTTP status and headers."""
     headers: HeaderBlock | None = None
     trailers: HeaderBlock | None = None
     failure: Failure | None = None
@@ -119,6 +122,14 @@ class WebClientStream(ABC):
     @abstractmethod
     def _read_end(self) -> list[Field]:
         """Return gRPC's trailers for the complete response."""
+
+    @abstractmethod
+    def _has_outcome(self) -> bool:
+        """Return whether the head and the body so far decide the call's outcome, without the end of the body."""
+
+    def _error_metadata(self) -> list[Field]:
+        """Return the fields of the head that the trailers of an error repeat."""
+        return []
 
     # --- sending ---
 
@@ -179,6 +190,7 @@ class WebClientStream(ABC):
     def on_head(self, head: HeaderBlock) -> None:
         """Handle the final response's status and headers."""
         if not self.done:
+            self.head = head
             try:
                 self._check(head)
                 self._read_head(head)
@@ -201,23 +213,36 @@ class WebClientStream(ABC):
             return
         try:
             fields = self._read_end()
-            trailers = (StatusOnly if self.headers is None else HeaderBlock)(fields, list_size(fields))
+            trailers = (kind := StatusOnly if self.headers is None else HeaderBlock)(fields, list_size(fields))
             self._check(trailers)
         except MessageError as error:
             self._reject(error)
             return
+        if not trailers.ok and (repeated := self._error_metadata()):
+            trailers = kind([*fields, *repeated], trailers.size)
         if isinstance(trailers, StatusOnly):
             trailers.headers = self._initial or HeaderBlock((), 0)
         self.trailers, self.ended = trailers, True
         self.connection.counters.refused += not trailers.ok
         self._wake()
 
+    def end_early(self) -> None:
+        """End the call without the end of the response's body, which cannot change its outcome."""
+        if not self.done:
+            self.on_end()
+            self.reset(0)
+
+    def end_if_decided(self) -> None:
+        """End the call if its outcome has arrived, before the exchange is lost or abandoned."""
+        if self.head is not None and not self.done and self._has_outcome():
+            self.end_early()
+
     def _check(self, block: HeaderBlock) -> None:
         if block.size > (limit := self._template.settings.max_header_list):
             raise headers_too_large(limit)
 
     def _reject(self, error: MessageError) -> None:
-        self.fail(Failure(error.status, error.reason))
+        self._fail(Failure(error.status, error.reason))
 
     def _deliver(self, messages: Sequence[bytes]) -> None:
         if messages:
@@ -284,6 +309,12 @@ class WebClientStream(ABC):
     # --- ending ---
 
     def fail(self, failure: Failure) -> None:
+        if self.head is not None and not failure.urgent:
+            self.end_if_decided()
+            failure = replace(failure, unprocessed=False, unsent=False)  # a response disproves a later refusal
+        self._fail(failure)
+
+    def _fail(self, failure: Failure) -> None:
         if self.failure is None and (failure.urgent or not self.ended):
             self.failure = failure
             if failure.urgent:

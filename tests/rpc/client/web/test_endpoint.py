@@ -1,5 +1,7 @@
 """Targets, TLS, proxies, and the choice of a protocol in the blocking API and the grpcio adapter."""
 
+import queue
+
 import anyio
 import pytest
 
@@ -11,6 +13,7 @@ from orbit_net.server import Server
 from support.connect_proxy import proxy
 from support.echo import Echo, EchoStub, RawCodec
 from support.http_server import response, scripted
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 
@@ -104,3 +107,41 @@ async def test_grpcio_channels_take_the_protocol_from_an_option_or_else_the_envi
         async with grpcio.aio.insecure_channel(target, [("orbit_net.protocol", "connect")]) as channel:
             assert [await channel.unary_unary("/a.B/C")(b"") for _ in range(2)] == [b"a", b"a"]
     assert [head[0].split()[1] for head in server.heads] == ["/api/a.B/C", "/a.B/C", "/a.B/C"]
+
+
+@pytest.mark.parametrize(("protocol", "marker"), [("grpc-web+h2", "1"), ("Connect+H2/", None)])
+async def test_grpcio_channel_makes_a_bidirectional_call_over_plaintext_http2(protocol, marker):
+    def chat():
+        requests = queue.SimpleQueue()
+        with grpcio.insecure_channel(target, [("orbit_net.protocol", protocol)]) as channel:
+            replies = channel.stream_stream("/test.Echo/Chat")(iter(requests.get, None), timeout=HANG)
+            for message in (b"a", b"b"):
+                requests.put(message)
+                assert next(replies) == message
+            requests.put(None)
+            assert list(replies) == []
+
+    class Reporting(Echo):
+        async def chat(self, stream):
+            markers.append(stream.metadata.get("x-grpc-web"))
+            await super().chat(stream)
+
+    markers = []
+    async with Server([Reporting()], codec=RawCodec(), web=True) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        await anyio.to_thread.run_sync(chat)
+    assert markers == [marker]
+
+
+async def test_grpcio_error_has_the_headers_of_a_gateway_as_initial_metadata():
+    def call():
+        with grpcio.insecure_channel(
+            server.url.removeprefix("http://"), [("orbit_net.protocol", "grpc-web")]
+        ) as channel:
+            channel.unary_unary("/a.B/C")(b"")
+
+    async with scripted(response(b"slow down", "text/plain", 429, retry_after=7, set_cookie="secret")) as server:
+        with pytest.raises(grpcio.RpcError, match="HTTP status 429") as caught:
+            await anyio.to_thread.run_sync(call)
+    assert ("retry-after", "7") in caught.value.initial_metadata()
+    assert "secret" not in repr(caught.value)

@@ -3,21 +3,26 @@
 import random
 import select
 import socket
-from contextlib import asynccontextmanager
+import ssl
+import threading
+from contextlib import asynccontextmanager, suppress
+from gzip import compress
+from types import SimpleNamespace
 
 import anyio
 import h11
 import pytest
 from anyio.abc import SocketAttribute
 
-from orbit_net._rpc.client.web import http1
+from orbit_net._rpc.client.web import connection, http1
 from orbit_net._rpc.client.web.http1 import _head, _whole_response
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, Connectivity, WebProtocol
 from orbit_net.errors import RpcError
 from orbit_net.server import Server
 from orbit_net.status import Status
+from support.certificates import Site
 from support.echo import Echo, EchoStub, RawCodec
-from support.http_server import response, scripted
+from support.http_server import envelope, response, scripted
 from support.settle import until
 from support.timeouts import HANG
 
@@ -46,9 +51,88 @@ async def test_connection_is_not_reused_after_close_or_extra_bytes(answer):
 
 
 async def test_response_may_follow_an_interim_one_and_end_with_the_connection():
-    answer = b"HTTP/1.1 100 Continue\r\n\r\n" + response(b"a", content_length=None)
+    answer = b"HTTP/1.1 100 Continue\r\n\r\n" + response(compress(b"a"), content_length=None, content_encoding="gzip")
     async with scripted(answer, close=True) as server, channel_to(server) as channel:
         assert await EchoStub(channel).unary(b"") == b"a"
+
+
+@pytest.mark.parametrize("closed", [False, True])
+@pytest.mark.parametrize("secure", [False, True])
+async def test_connection_is_checked_before_its_first_use(secure, closed, tmp_path):
+    """The server closes the channel's first connection, or only sends its TLS tickets, while the loop is blocked."""
+
+    def serve():
+        for number in range(1 + closed):
+            with accept() as accepted:
+                if number or not closed:
+                    received.append(accepted.recv(65_536))
+                    accepted.sendall(response(b"a"))
+                    return
+                assert is_ready.wait(HANG)
+            is_closed.set()
+
+    def accept():
+        accepted = listener.accept()[0]
+        accepted.settimeout(HANG)
+        return context.wrap_socket(accepted, server_side=True) if secure else accepted
+
+    site, context, received = Site(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+    context.load_cert_chain(tmp_path / "server.crt", tmp_path / "server.key")
+    is_ready, is_closed, tls = threading.Event(), threading.Event(), site.for_client() if secure else None
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(HANG)
+        server = SimpleNamespace(url=f"127.0.0.1:{listener.getsockname()[1]}")
+        async with anyio.create_task_group() as tasks, channel_to(server, tls=tls) as channel:
+            tasks.start_soon(anyio.to_thread.run_sync, serve)
+            channel.connect()
+            await until(lambda: channel.state is Connectivity.READY)
+            if closed:
+                [idle] = channel.subchannel.connection._idle
+                is_ready.set()
+                assert is_closed.wait(HANG)
+                assert select.select([idle._raw], [], [], HANG)[0]
+            assert await EchoStub(channel).unary(b"") == b"a"
+    assert len(received) == 1
+
+
+@pytest.mark.parametrize("status", [200, 201], ids=["fast path", "h11"])
+@pytest.mark.parametrize(
+    ("header", "seconds"),
+    [("timeout=5", 4), ("max=9, Timeout=1", 0.5), ("timeout=0", 0), ("timeout=999999", HANG), ("timeout=x", HANG)],
+)
+async def test_idle_connection_expires_before_the_keep_alive_timeout(status, header, seconds):
+    async with scripted(response(status=status, keep_alive=header)) as server, channel_to(server) as channel:
+        before = anyio.current_time()
+        with suppress(RpcError):
+            await EchoStub(channel).unary(b"")
+        for due in channel.subchannel.connection._idle.values():
+            assert before <= due - seconds <= anyio.current_time()
+        assert channel.subchannel.connection._max_idle == seconds
+
+
+async def test_expired_connection_is_closed_without_another_call():
+    async with scripted(response(keep_alive="timeout=0.02")) as server, channel_to(server) as channel:
+        await EchoStub(channel).unary(b"")
+        await until(lambda: server.closed == 1, seconds=HANG / 2)
+        await EchoStub(channel).unary(b"")
+    assert len(server.streams) == 2
+
+
+async def test_connection_is_reused_if_its_body_ends_after_the_status(monkeypatch):
+    monkeypatch.setattr(connection, "_END_GRACE", HANG)
+    body = envelope(b"{}", 2)
+    head = response(b"", "application/connect+proto", content_length=None, transfer_encoding="chunked")
+
+    async def end_body():
+        await until(lambda: server.heads and channel.subchannel.connection._ending)
+        await server.streams[0].send(b"0\r\n\r\n")
+
+    async with scripted(head + b"7\r\n%s\r\n" % body) as server, channel_to(server) as channel:
+        for _ in range(2):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(end_body)
+                assert [each async for each in EchoStub(channel).count(b"")] == []
+    assert len(server.streams) == 1
 
 
 async def test_connection_closed_while_the_loop_was_blocked_is_not_used():
@@ -151,6 +235,26 @@ async def test_early_response_ends_an_endless_upload():
         with pytest.raises(RpcError) as caught:
             await EchoStub(channel).sum(iter(lambda: b"a", None))
     assert caught.value.status is Status.PERMISSION_DENIED
+
+
+@pytest.mark.parametrize("length", [None, 9_999], ids=["no length", "cut body"])
+@pytest.mark.parametrize("streaming", [False, True])
+async def test_early_response_is_the_result_although_the_server_resets_the_upload(streaming, length):
+    async def reject(stream):
+        async with stream:  # closing with unread data sends a reset
+            await stream.receive(1)
+            await stream.send(response(b"too large", "text/plain", 413, content_length=length))
+
+    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listener, anyio.create_task_group() as tasks:
+        tasks.start_soon(listener.serve, reject)
+        async with channel_to(
+            SimpleNamespace(url=f"127.0.0.1:{listener.extra(SocketAttribute.local_port)}")
+        ) as channel:
+            stub = EchoStub(channel)
+            with pytest.raises(RpcError, match="too large") as caught:
+                await (stub.sum(iter(lambda: bytes(9_999), None)) if streaming else stub.unary(bytes(20_000_000)))
+        tasks.cancel_scope.cancel()
+    assert caught.value.http_status == 413
 
 
 async def test_bidirectional_call_is_unimplemented_and_sends_nothing():

@@ -1,6 +1,7 @@
 """The requests that the adapters write, and the status that each unusual response gets."""
 
 import gzip
+import pickle
 import random
 
 import pytest
@@ -119,6 +120,37 @@ async def test_compressed_connect_error_has_its_message_details_and_trailers():
     assert RetryInfo.parse(detail.value).retry_delay.total_seconds() == 60
 
 
+@pytest.mark.parametrize("streaming", [False, True])
+async def test_connect_error_has_its_headers_as_metadata_after_its_trailers_and_without_secrets(streaming):
+    headers = {"quota": "daily", "cost": "1", "set_cookie": "secret", "location": "/?secret", "grpc_status": 0}
+    if streaming:
+        answer = response(
+            envelope(b'{"error": {"code": "aborted"}, "metadata": {"cost": ["7"]}}', 2), STREAM, **headers
+        )
+    else:
+        answer = response(b'{"code": "aborted"}', JSON, 409, trailer_cost="7", **headers)
+    error = await error_for(answer, "connect", streaming=streaming)
+    assert error.status is Status.ABORTED
+    assert list(error.trailing_metadata.items()) == [("cost", "7"), ("quota", "daily"), ("cost", "1")]
+
+
+@pytest.mark.parametrize(("protocol", "streaming"), [("grpc-web", False), ("connect", False), ("connect", True)])
+@pytest.mark.parametrize(("status", "kind"), [(429, "text/html"), (429, JSON), (302, None), (200, "text/html")])
+async def test_error_has_the_http_status_and_headers_and_shows_no_secret(protocol, streaming, status, kind):
+    answer = response(b"{}", kind, status, Retry_After=7, location="/in?secret", set_cookie="secret", Set_Cookie="ü")
+    error = await error_for(answer, protocol, streaming=streaming)
+    for each in (error, pickle.loads(pickle.dumps(error))):
+        headers = each.http_headers
+        assert (each.http_status, headers["Retry-After"], headers["location"]) == (status, "7", "/in?secret")
+        assert headers.getall("set-cookie") == ["secret", "ü".encode().decode("latin-1")]
+        assert "secret" not in f"{each} {each!r} {vars(each)} {headers} {headers!r}"
+
+
+async def test_error_without_a_response_has_no_http_status():
+    error = await error_for(b"", "connect")
+    assert (error.http_status, dict(error.http_headers)) == (None, {})
+
+
 def test_envelopes_are_the_same_however_the_body_is_split():
     messages = [b"", b"abc", b"\x80" * 20]
     body, chance = b"".join(map(envelope, messages)) + OK, random.Random(1)
@@ -145,6 +177,16 @@ async def test_get_is_used_only_for_short_requests_of_safe_methods(tmp_path):
         await stub.create_book(get.Book())
     assert [head[0].split()[0] for head in server.heads] == ["GET", "POST", "POST"]
     assert "?connect=v1&encoding=json&message=%7B%22name%22%3A%22a%26b%22%7D " in server.heads[0][0]
+
+
+async def test_get_is_repeated_only_if_it_may_have_crossed_the_close_of_an_idle_connection(tmp_path):
+    (tmp_path / "get.proto").write_text(PROTO, "utf-8")
+    get = load_protos(tmp_path, tmp_path).get
+    protocol = WebProtocol("connect", use_get=True)
+    async with scripted(b"", close=True) as server, Channel(server.url, protocol=protocol) as channel:
+        with pytest.raises(RpcError, match="before any"):
+            await get.services.BooksStub(channel).get_book(get.Book())
+    assert len(server.heads) == 2
 
 
 async def test_invalid_json_reply_is_internal():
