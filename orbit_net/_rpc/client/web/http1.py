@@ -125,8 +125,8 @@ class Http1Pool(WebConnection):
         if header is not None and (found := _KEEP_ALIVE.search(header)) is not None:
             timeout = float(found[1])
             max_idle = min(self._idle_limit, max(timeout - _KEEP_ALIVE_MARGIN, timeout / 2))
-            if change := max_idle - self._max_idle:
-                self._idle = {idle: due + change for idle, due in self._idle.items()}
+            if max_idle != self._max_idle:
+                self._idle = {idle: min(due, self._now() + max_idle) for idle, due in self._idle.items()}
                 self._max_idle = max_idle
                 self._changed.set()
 

@@ -36,8 +36,8 @@ _STATUS_SLACK: Final = 8
 _MAX_URL: Final = 4_096
 """Bytes of a GET's path and query. A longer request is posted, since common servers allow 8 KiB for the whole head."""
 _MAX_MILLISECONDS: Final = 9_999_999_999
-_NOT_IN_ERRORS: Final = (b"trailer-", b"set-cookie", b"location")
-"""Headers that a Connect error's metadata omits: those that it has as trailers, and those that may hold secrets."""
+_SECRET: Final = (b"set-cookie", b"location")
+"""Headers that stay out of an error's metadata, which programs log and forward."""
 
 
 class Adapter(WebClientStream):
@@ -251,7 +251,7 @@ class _Connect(Adapter):
     def _error_metadata(self) -> list[Field]:
         # Connect's servers send an error's metadata as headers, and its clients put all headers on the error.
         fields = trailing_metadata(metadata_fields(self._head.fields))
-        return [field for field in fields if not field[0].startswith(_NOT_IN_ERRORS)]
+        return [field for field in fields if field[0] not in _SECRET and not field[0].startswith(b"trailer-")]
 
 
 def _timeout_field(value: bytes) -> Field:

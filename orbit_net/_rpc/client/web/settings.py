@@ -20,7 +20,8 @@ class WebProtocol:
         http_version: "1.1" or "2". By default TLS negotiates it, and plaintext uses HTTP/1.1.
         max_connections: HTTP/1.1 connections to one server. Each carries one call at a time, and further calls wait.
         max_idle: Seconds that an unused HTTP/1.1 connection is kept. Keep it below the server's limit, which is often
-            5 seconds: a call fails if the server closes the connection just as the request is sent.
+            5 seconds: a call fails if the server closes the connection just as the request is sent. A shorter
+            ``Keep-Alive: timeout`` of the server takes precedence.
         use_get: With Connect, use GET for unary methods with ``idempotency_level = NO_SIDE_EFFECTS``. Responses can
             then be cached, and request messages appear in access logs.
         half_duplex: Allow bidirectional calls over HTTP/1.1. Each must end its request before it needs a response.
