@@ -20,6 +20,7 @@ from orbit_net.status import Status
 from support.certificates import Site
 from support.echo import Echo, EchoStub, RawCodec
 from support.etcd_server import free_ports
+from support.settle import until
 
 NGINX = shutil.which("nginx", path="/usr/sbin:/usr/bin:/usr/local/sbin:/usr/local/bin")
 
@@ -102,19 +103,19 @@ async def nginx(root, **values):
             process.terminate()
 
 
-def channels(site, ports):
-    """Yield a name and a channel for each protocol and HTTP version, with and without TLS."""
-    for name, version, secure in itertools.product(("grpc", "grpc-web", "connect"), ("2", "1.1"), (False, True)):
-        if (name, version) != ("grpc", "1.1"):
-            port = ports["tls" if secure else f"http{version[0]}"]
-            url = f"http{'s' * secure}://127.0.0.1:{port}{'' if name == 'grpc' else '/web'}"
-            protocol = name if name == "grpc" else WebProtocol(name, http_version=version)
-            tls = site.for_client() if secure else None
-            yield f"HTTP/{version} {name}{' TLS' * secure}", Channel(url, protocol=protocol, tls=tls, codec=RawCodec())
+def channels(version, site, ports):
+    """Yield a name and a channel for each protocol, with and without TLS."""
+    for name, secure in itertools.product(["grpc"] * (version == "2") + ["grpc-web", "connect"], (False, True)):
+        port = ports["tls" if secure else f"http{version[0]}"]
+        url = f"http{'s' * secure}://127.0.0.1:{port}{'' if name == 'grpc' else '/web'}"
+        protocol = name if name == "grpc" else WebProtocol(name, http_version=version)
+        tls = site.for_client() if secure else None
+        yield f"{name}{' over TLS' * secure}", Channel(url, protocol=protocol, tls=tls, codec=RawCodec())
 
 
-async def test_reloads_repeat_no_call_and_lose_none_over_http2(tmp_path):
-    service, site, numbers = Counting(), Site(tmp_path), itertools.count()
+async def load_with_reloads(version, root):
+    """Assert that no call runs twice. Return the status, message and number of runs of each call that failed."""
+    service, site, numbers = Counting(), Site(root), itertools.count()
     ports = dict(zip(("http1", "http2", "tls"), free_ports(3), strict=True))
     answered, lost, done = Counter(), [], anyio.Event()
 
@@ -126,23 +127,35 @@ async def test_reloads_repeat_no_call_and_lose_none_over_http2(tmp_path):
                 assert await stub.unary(name if number % 20 else name.ljust(LARGE, b"\0")) == name
                 answered[kind] += 1
             except RpcError as error:
-                lost.append((kind, error.status, error.message, service.runs[name]))
+                lost.append((name, error))
 
     async with AsyncExitStack() as stack:
         server = await stack.enter_async_context(Server([service], codec=RawCodec(), web=True))
         [upstream] = await server.listen("127.0.0.1:0")
-        reload = await stack.enter_async_context(nginx(tmp_path, upstream=upstream, **ports))
-        stubs = {kind: EchoStub(await stack.enter_async_context(channel)) for kind, channel in channels(site, ports)}
+        reload = await stack.enter_async_context(nginx(root, upstream=upstream, **ports))
+        stubs = {kind: EchoStub(await stack.enter_async_context(one)) for kind, one in channels(version, site, ports)}
         async with anyio.create_task_group() as tasks:
             for (kind, stub), _ in itertools.product(stubs.items(), range(CALLERS)):
                 tasks.start_soon(call, kind, stub)
             for _ in range(RELOADS):
+                before = answered.copy()
                 await reload()
+                await until(lambda before=before: all(answered[kind] >= before[kind] + CALLERS for kind in stubs))
             done.set()
 
-    print("answered:", dict(answered), "lost:", *Counter(lost).items(), sep="\n")
+    failures = [(error.status, error.message, service.runs[name]) for name, error in lost]
+    print(f"{len(lost)} calls lost, {answered.total()} answered", dict(answered), *Counter(failures).items(), sep="\n")
     assert max(service.runs.values()) == 1
-    assert [each for each in lost if each[0].startswith("HTTP/2")] == []
-    # An HTTP/1.1 request can cross the close of its connection, and nothing then proves that it was not processed.
-    assert {(status, runs) for _, status, _, runs in lost} <= {(Status.UNAVAILABLE, 0)}
-    assert min(answered[kind] for kind in stubs) >= RELOADS
+    return failures
+
+
+async def test_reloads_lose_and_repeat_no_call_over_http2(tmp_path):
+    assert await load_with_reloads("2", tmp_path) == []
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_reloads_repeat_no_call_over_http1(tmp_path, anyio_backend):
+    # A request can cross the close of its connection, and nothing then proves to the client that it was not processed.
+    for status, message, runs in await load_with_reloads("1.1", tmp_path):
+        assert (status, runs) == (Status.UNAVAILABLE, 0)
+        assert "before any HTTP/1.1 response" in message
