@@ -189,7 +189,8 @@ class TlsStream(ByteStream):
         self._host = host
         self._has_certificate = has_certificate
         self._allowed_alpn = protocols if needs_alpn else (*protocols, None)
-        self._closing = self._truncated = False
+        self._closing = False
+        self._truncated = False  # the connection has ended without close_notify
         self._peer_seen = False
         self._ssl = new_engine(context, self._incoming, self._outgoing, host=host)
         self._unsent: ssl.SSLError | None = None
@@ -300,20 +301,10 @@ class TlsStream(ByteStream):
                 if not self._closing:
                     self._incoming.write(data)
 
-    @property
-    def truncated(self) -> bool:
-        """Whether the connection ended without close_notify, so that the end of its data may be missing.
-
-        :meta private:
-        """
-        return self._truncated
-
-    def has_input(self) -> bool:
+    def _has_input(self) -> bool:
         """Return whether data, an alert or EOF has arrived, as opposed to nothing or only session tickets.
 
         Does not block. It consumes the input, so the stream must be closed if there was any.
-
-        :meta private:
         """
         try:
             if isinstance(self._transport, SocketStream):

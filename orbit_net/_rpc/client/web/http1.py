@@ -219,7 +219,7 @@ class _Socket:
     def is_stale(self) -> bool:
         """Return whether the server has closed this idle connection unnoticed, as while the event loop was blocked."""
         if isinstance(self._transport, TlsStream):
-            return self._transport.has_input()
+            return self._transport._has_input()  # noqa: SLF001 - not part of the public class
         if not isinstance(self._raw, socket.socket):
             return False
         try:
@@ -233,7 +233,7 @@ class _Socket:
         transport = self._transport
         assert transport is not None
         if isinstance(transport, TlsStream):
-            return "TLS ended without close_notify" if transport.truncated else None
+            return "TLS ended without close_notify" if transport._truncated else None  # noqa: SLF001
         # Such a stream of anyio raises an error instead of reporting EOF without close_notify.
         return None if transport.extra(TLSAttribute.standard_compatible, False) else "the connection was closed"
 
