@@ -550,12 +550,12 @@ async def test_stream_reset_code_maps_to_the_specified_status(code, status):
         assert caught.value.status is status
 
 
-async def test_refused_stream_is_retried_once_and_then_unavailable():
-    """gRFC A6: REFUSED_STREAM is retried once, unseen by the caller; the second time it is UNAVAILABLE."""
+async def test_refused_stream_is_retried_five_times_and_then_unavailable(virtual_time):
+    """REFUSED_STREAM is retried unseen by the caller; the sixth time it is UNAVAILABLE."""
     async with against_client() as (network, stub, tasks):
         answer = Answer(tasks, lambda: stub.unary(b"hello"))
         peer = await network.accept()
-        for stream_id in (1, 3):
+        for stream_id in range(1, 12, 2):
             assert (await peer.request())[0] == stream_id
             await peer.send(peer.reset(stream_id, ErrorCodes.REFUSED_STREAM))
         with pytest.raises(grpclib.GRPCError) as caught:
