@@ -116,6 +116,7 @@ class Http1Pool(WebConnection):
                     await self._changed.wait()
                 for idle in [idle for idle, due in self._idle.items() if due <= self._now() or not self.usable]:
                     idle.close()
+                self._notify()  # while the deadline cancelled this task, can_open was false and calls were queued
         finally:
             self.close()
             await close_stream(self._first, _CLOSE_TIMEOUT)  # its task may never have run

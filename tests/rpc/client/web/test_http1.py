@@ -13,6 +13,7 @@ import anyio
 import h11
 import pytest
 from anyio.abc import SocketAttribute
+from anyio.lowlevel import checkpoint
 
 from orbit_net._rpc.client.web import connection, http1
 from orbit_net._rpc.client.web.http1 import _head, _whole_response
@@ -116,6 +117,17 @@ async def test_expired_connection_is_closed_without_another_call():
         await until(lambda: server.closed == 1, seconds=HANG / 2)
         await EchoStub(channel).unary(b"")
     assert len(server.streams) == 2
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_call_that_starts_as_the_pool_checks_for_expired_connections_is_served(anyio_backend):
+    async with scripted(response(b"a", keep_alive="timeout=0.02")) as server, channel_to(server) as channel:
+        await EchoStub(channel).unary(b"")
+        pool = channel.subchannel.connection
+        with anyio.fail_after(HANG):
+            while not pool._is_cancelled():  # true for one iteration, while the timer cancels the pool's wait
+                await checkpoint()
+        assert await EchoStub(channel).unary(b"", timeout=HANG / 2) == b"a"
 
 
 async def test_connection_is_reused_if_its_body_ends_after_the_status(monkeypatch):
