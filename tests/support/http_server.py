@@ -23,9 +23,10 @@ def envelope(data, flags=0):
 async def scripted(*answers, close=False):
     """Answer the requests in order, and repeat the last answer. ``close`` ends each connection after one.
 
-    Yields the ``url``, the request ``heads`` and ``bodies``, the accepted ``streams``, and the number ``closed``.
+    Yields the ``url``, the request ``heads`` and ``bodies``, the accepted ``streams``, and the numbers ``answered``
+    and ``closed``.
     """
-    seen = SimpleNamespace(heads=[], bodies=[], streams=[], closed=0)
+    seen = SimpleNamespace(heads=[], bodies=[], streams=[], answered=0, closed=0)
 
     async def serve(stream):
         seen.streams.append(stream)
@@ -38,6 +39,7 @@ async def scripted(*answers, close=False):
                     seen.bodies.append(await reader.receive_exactly(int(length[1]) if length else 0))
                     seen.heads.append(head.split("\r\n"))
                     await stream.send(answers[min(len(seen.heads), len(answers)) - 1])
+                    seen.answered += 1
                     if close:
                         break
         seen.closed += 1

@@ -136,7 +136,7 @@ async def test_connection_is_reused_if_its_body_ends_after_the_status(monkeypatc
     head = response(b"", "application/connect+proto", content_length=None, transfer_encoding="chunked")
 
     async def end_body():
-        await until(lambda: server.heads and channel.subchannel.connection._ending)
+        await until(lambda: 0 < server.answered == len(server.heads) and channel.subchannel.connection._ending)
         await server.streams[0].send(b"0\r\n\r\n")
 
     async with scripted(head + b"7\r\n%s\r\n" % body) as server, channel_to(server) as channel:
