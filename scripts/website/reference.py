@@ -25,6 +25,20 @@ GROUPS = {
 }
 """The public modules (docs/reference/compatibility.md). tests/compat checks the same modules."""
 
+_MAIN = {
+    "client": ("Channel", "ChannelSettings", "TlsConfig", "RetryPolicy", "ClientStream"),
+    "server": ("Server", "ServerSettings", "ServerStream", "WebSettings", "current_call", "blocking", "serve_workers"),
+    "sync": ("Channel", "Server"),
+    "status": ("Status",),
+    "errors": ("OrbitError", "RpcError", "InvocationFailed", "SaveInDoubt"),
+    "interceptor": ("Interceptor", "Call"),
+    "health": ("HealthRegistry",),
+    "testing": ("virtual_time",),
+    "actors": ("Actor", "connect", "transactional", "stored_as"),
+    "node": ("OrbitNode", "NodeConfig"),
+}
+"""The names with which the reference opens."""
+
 _TREES = {
     "orbit_net.grpclib": "The modules of grpclib under their own names, for code that was written for grpclib.",
     "orbit_net.proto": "Messages, stubs and service bases generated from the protos that orbit_net ships.",
@@ -41,6 +55,14 @@ _PAGE = """# {module}
 _INDEX = """# API reference
 
 These modules are public and covered by the [compatibility guarantees](../compatibility.md).
+
+## The main names
+
+Most programs need only these.
+
+| Module | Names |
+|---|---|
+{main}
 
 {groups}
 """
@@ -96,7 +118,17 @@ def pages() -> dict[str, str]:
         _GROUP.format(caption=caption, rows="\n".join(map(_row, modules)), pages="\n".join(modules))
         for caption, modules in GROUPS.items()
     ]
-    return {**found, "index.md": _INDEX.format(groups="\n".join(groups))}
+    main = (
+        f"| [`orbit_net.{module}`]({module}.md) | {', '.join(_link(module, name) for name in chosen)} |"
+        for module, chosen in _MAIN.items()
+    )
+    return {**found, "index.md": _INDEX.format(main="\n".join(main), groups="\n".join(groups))}
+
+
+def _link(module: str, name: str) -> str:
+    """Return a reference to a name. Raises :class:`AttributeError` if the module lacks it."""
+    getattr(import_module(f"orbit_net.{module}"), name)
+    return f"{{py:obj}}`~orbit_net.{module}.{name}`"
 
 
 def _pages(names: dict[str, list[str]]) -> dict[str, str]:

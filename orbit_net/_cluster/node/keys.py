@@ -132,7 +132,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "completion_timeout": (_TIME, "how long a commit waits for all participants to apply it"),
         "resend_initial": (_TIME, "initial delay before a message is resent to a silent participant"),
         "resend_max": (_TIME, "maximum of that resend delay"),
-        "lock_timeout": (_TIME, "how long a transaction waits for actors that others have locked"),
+        "lock_timeout": (_TIME, "wait behind this node's other transactions on the same actors; participants wait 1 s"),
         "max_transactions": (Count(), "maximum concurrent transactions"),
         "max_operations": (Count(), "maximum operations per transaction"),
     },
