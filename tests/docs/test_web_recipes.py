@@ -55,3 +55,6 @@ def test_a_form_is_split_into_its_unchanged_parts():
     )
     body = files_protos().google.api.HttpBody("multipart/form-data; boundary=ab", data + b"--ab--\r\n")
     assert list(recipe("form_parts")(body)) == [("title", None, "Öl".encode()), ("file", "é.png", content)]
+    body.data = data
+    with pytest.raises(ValueError, match="not a complete"):
+        list(recipe("form_parts")(body))

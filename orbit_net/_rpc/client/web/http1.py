@@ -93,7 +93,8 @@ class Http1Pool(WebConnection):
             return None
         return (
             "a bidirectional call needs HTTP/2, and this connection is HTTP/1.1; use WebProtocol with "
-            "http_version='2', or with half_duplex=True if the call sends all its requests first"
+            "http_version='2', or with half_duplex=True if the call sends all its requests first. With the "
+            "grpcio adapter, add +h2 to the protocol's name"
         )
 
     @property

@@ -319,13 +319,13 @@ class ConnectUnaryClient(_Connect):
 
     def _has_outcome(self) -> bool:
         """A binary message can be cut between any two fields. Only compressed data and a JSON object show their end."""
-        if self._foreign:
+        if self._initial is None:  # a proxy's page; an error in JSON has its code in the body
             return True
-        assert self._initial is not None
         body, encoding = bytes(self._body), self._initial.encoding
         try:
             if encoding is None:
-                return self._template.content_type.endswith(b"/json") and isinstance(read_json(body), dict)
+                is_json = self._foreign or self._template.content_type.endswith(b"/json")
+                return is_json and isinstance(read_json(body), dict)
             decompress(body, encoding, self._template.settings.accept_compression, self._limit)
         except (ValueError, MessageError):
             return False

@@ -194,6 +194,8 @@ class WebClientStream(ABC):
             try:
                 self._check(head)
                 self._read_head(head)
+                if self._initial is None:  # an error page, whose body only explains it
+                    self.connection.expect_end(self)
             except MessageError as error:
                 self._reject(error)
             if self._streams_metadata:

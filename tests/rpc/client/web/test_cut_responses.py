@@ -242,7 +242,8 @@ async def test_response_cut_at_any_byte_is_complete_or_an_error(name, framing, s
             assert result == expected, (cut, ending)
         else:
             *messages, status = result
-            assert status in (Status.UNAVAILABLE, Status.INTERNAL, Status.UNKNOWN), (cut, ending)
+            may_look_complete = framing == "close" and ending == "close_notify"
+            assert status is Status.UNAVAILABLE or (may_look_complete and status is Status.INTERNAL), (cut, ending)
             assert messages == expected[: len(messages)], (cut, ending)
 
 
@@ -261,6 +262,13 @@ async def test_status_ends_the_call_although_the_body_never_ends(virtual_time, n
     (data, decided), started = encode(name, framing), anyio.current_time()
     outcome = await call(name, framing, data[:decided], "stall", retry=RETRY)
     assert outcome == (REPLIES[name].result, 1)
+    assert anyio.current_time() - started < 0.5
+
+
+@pytest.mark.parametrize("name", ["grpc-web", "connect"])
+async def test_error_page_ends_the_call_although_its_body_stalls(virtual_time, name):
+    page, started = response(b"<p>Bad", "text/html", 502, content_length=100), anyio.current_time()
+    assert await call(name, "length", page, "stall") == ([Status.UNAVAILABLE], 1)
     assert anyio.current_time() - started < 0.5
 
 
