@@ -16,12 +16,14 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.durable.poller import ReminderPoller
-from orbit_net._cluster.actors.durable.shape_guard import ShapeGuard
+from orbit_net._cluster.actors.durable.shape_guard import Incompatible, ShapeGuard, cause_of
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
+from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reference import Sender
 from orbit_net._cluster.model.message import RELEASE, DurableInvocation
 from orbit_net._cluster.state.ids import reference_of
 from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.model import Failure, InvocationFailure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -124,6 +126,17 @@ class Host:
         if self.shapes.pending:
             with anyio.move_on_after(_START_TIMEOUT):
                 await self.shapes.admit_all(self.store)
+
+    async def admit(self, reference: AddressableReference) -> Failure | InvocationFailure | None:
+        """Check an actor's class against the stored schemas, or return the response for a turn that cannot start."""
+        try:
+            await self.shapes.admit(self.store, reference.addressable_type)
+        except Incompatible as error:
+            return refusal(str(error))
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            self.log_store_failure("load", reference, cause_of(error))
+            return Failure(f"failed to load the state of {reference}: {cause_of(error)}")
+        return None
 
     def start(self) -> None:
         """Start delivering reminders, if the node runs and has durable types."""

@@ -21,6 +21,8 @@ from orbit_net.errors import OrbitError
 from orbit_net.model import Invocation, NodeStatus
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.state.store import StateStore
     from orbit_net.model import AddressableReference
@@ -296,6 +298,7 @@ class ReminderPoller:
 
     async def _wake(self, actor: str, reference: AddressableReference, permit: Permit) -> None:
         host, budget = self._host, self._budget
+        cancel_timer: Callable[[], None]
 
         def check(due: float) -> None:
             """Let a slow invocation make way for the next, unless it is waiting for the CPU or the directory."""

@@ -107,9 +107,8 @@ class DurableRunner:
 
     async def load(self) -> Failure | InvocationFailure | None:
         """Read the record. If repairs are queued, apply them instead, and end the activation."""
-        shapes = self.host.shapes
-        is_pending = self.reference.addressable_type in shapes.pending
-        if is_pending and (failure := await shapes.before_load(self.host, self.reference)) is not None:
+        is_pending = self.reference.addressable_type in self.host.shapes.pending
+        if is_pending and (failure := await self.host.admit(self.reference)) is not None:
             return failure
         self._loading = True
         if any(turn.invocation.method == REPAIR for turn in self._activation.mailbox.turns):

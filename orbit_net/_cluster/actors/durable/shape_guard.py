@@ -17,20 +17,17 @@ from orbit_net._cluster.actors.durable.clock_mark import BEYOND
 from orbit_net._cluster.actors.durable.inspection import read_parts
 from orbit_net._cluster.actors.durable.shape_history import History, code_of, decode_history, errors_in, text_of
 from orbit_net._cluster.actors.durable.shapes import digest, shape_of
-from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.state.ids import id_of
 from orbit_net._cluster.state.listing import list_actors
 from orbit_net._cluster.state.store import MAX_ID, Conflict, Write
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
-from orbit_net.model import AddressableReference, Failure, NoKey
+from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.durable.shape_rules import Finding
     from orbit_net._cluster.actors.durable.shapes import ActorShape
     from orbit_net._cluster.state.store import Due, Record, StateStore
-    from orbit_net.model import InvocationFailure
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -220,25 +217,14 @@ class ShapeGuard:
             if len(self.pending) > 1:
                 await self.check(store)
             for name in sorted(self.pending):
-                await self._admit(store, name)
+                await self.admit(store, name)
         except Incompatible:
             raise
         except Exception as error:  # noqa: BLE001 - the store may be a user's
-            _log.debug("failed to check the stored schemas, retrying before the first turn: %s", _cause(error))
+            _log.debug("failed to check the stored schemas, retrying before the first turn: %s", cause_of(error))
 
-    async def before_load(self, host: Host, reference: AddressableReference) -> Failure | InvocationFailure | None:
-        """Admit an actor's type, or return the response for a turn that cannot start."""
-        try:
-            await self._admit(host.store, reference.addressable_type)
-        except Incompatible as error:
-            return refusal(str(error))
-        except Exception as error:  # noqa: BLE001 - the store may be a user's
-            host.log_store_failure("load", reference, _cause(error))
-            return Failure(f"failed to load the state of {reference}: {_cause(error)}")
-        return None
-
-    async def _admit(self, store: StateStore, name: str) -> None:
-        """Concurrent callers share one attempt, so that they do not wait in turn for a store that is down."""
+    async def admit(self, store: StateStore, name: str) -> None:
+        """Admit a type. Concurrent callers share one attempt, so that they do not wait in turn for a failing store."""
         while name in self.pending:
             if (attempt := self._attempts.get(name)) is not None:
                 await attempt.done.wait()
@@ -298,5 +284,6 @@ def _incompatible(errors: list[str]) -> Incompatible:
     )
 
 
-def _cause(error: Exception) -> str:
+def cause_of(error: Exception) -> str:
+    """Return the message of this library's errors, but only the type of others, whose text may be confidential."""
     return str(error) if isinstance(error, OrbitError) else type(error).__name__

@@ -16,13 +16,13 @@ from orbit_net._cluster.actors.actor_stats import emit_save
 from orbit_net._cluster.actors.durable.archive import archive_of, fitted, state_size, with_archive
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.document import ARCHIVED, Snapshot, parse_record, read_document
+from orbit_net._cluster.actors.durable.shape_guard import cause_of
 from orbit_net._cluster.actors.durable.state import COMPLETE
 from orbit_net._cluster.actors.durable.transaction import NO_RECORD, UNKNOWN, Entry
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
 from orbit_net._cluster.state.ids import id_of
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, CommitFailed, Conflict, Fenced, Write
-from orbit_net.errors import OrbitError
 from orbit_net.model import Failure
 
 if TYPE_CHECKING:
@@ -125,8 +125,8 @@ class Storage:
         try:
             return await self._host.store.load(name)
         except Exception as error:  # noqa: BLE001 - the store may be a user's
-            self._host.log_store_failure("load", self._reference, _text(error))
-            return Failure(f"failed to load the state of {self._reference}: {_text(error)}")
+            self._host.log_store_failure("load", self._reference, cause_of(error))
+            return Failure(f"failed to load the state of {self._reference}: {cause_of(error)}")
 
     def _write(self, snapshot: Snapshot, document: Document | None) -> Write:
         """Return the write that replaces ``snapshot`` with ``document``; without one, the check that it is current."""
@@ -187,7 +187,7 @@ class Storage:
                 return refusal(f"nothing was saved: {error}")
             except Exception as error:  # noqa: BLE001 - the store may be a user's
                 return self._rejected(
-                    error if isinstance(error, CommitFailed) else CommitFailed(_text(error)), writes, transaction
+                    error if isinstance(error, CommitFailed) else CommitFailed(cause_of(error)), writes, transaction
                 )
         return await self._commit(writes, document, transaction)
 
@@ -235,7 +235,7 @@ class Storage:
             outcome = "fenced" if isinstance(error, Fenced) else "conflict" if isinstance(error, Conflict) else "failed"
             return self._rejected(error, writes, transaction)
         except Exception as error:  # noqa: BLE001 - the store may be a user's
-            return self._failed(f"the state may or may not have been saved: {_text(error)}", SAVE_IN_DOUBT)
+            return self._failed(f"the state may or may not have been saved: {cause_of(error)}", SAVE_IN_DOUBT)
         finally:
             if observed.actors is not None:
                 emit_save(self._reference, len(writes), self._host.timers.now() - started, outcome)
@@ -249,8 +249,3 @@ class Storage:
         self.broken = True
         self._host.log_store_failure("save", self._reference, reason)
         return refusal(reason, platform)
-
-
-def _text(error: Exception) -> str:
-    """Return the message of this library's errors, but only the type of others, whose text may be confidential."""
-    return str(error) if isinstance(error, OrbitError) else type(error).__name__
