@@ -101,11 +101,6 @@ def test_named_tuple_exposes_its_field_defaults():
     assert namedtuple("Point", "x y", defaults=[1])._field_defaults == {"y": 1}
 
 
-def test_asyncio_runner_run_has_a_local_variable_named_coro():
-    """_base/aio/backend.py: finds the main task in the local variable ``coro`` of ``Runner.run``."""
-    assert "coro" in asyncio.Runner.run.__code__.co_varnames
-
-
 @relies_on("_is_coroutine")
 def test_private_asyncio_marker_makes_a_function_a_coroutine_function():
     """_base/aio/backend.py: marks stub methods on Python 3.11, which has no public function for it."""

@@ -135,16 +135,17 @@ def running_loop() -> Any:
     return getattr(token, "native_token", token)
 
 
-def is_main_task() -> bool:
-    """Return whether the current task is the one that ``asyncio.run``, ``anyio.run`` or ``trio.run`` was given."""
+def is_main_task(interrupt_handler: object) -> bool:
+    """Return whether the event loop runs until the current task ends, given the program's handler of SIGINT."""
     if not _is_asyncio(running_loop()):
         return anyio.get_current_task().parent_id == id(trio_module().lowlevel.current_root_task())
-    # asyncio has no function for this, but a task runs on the stack of the call Runner.run(coro) that drives its loop.
-    run = asyncio_module().Runner.run.__code__
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_code is not run:
-        frame = frame.f_back
-    return frame is not None and frame.f_locals["coro"] is anyio.get_current_task().coro
+    # asyncio has no function for this. The SIGINT handler of asyncio.run() holds that task, if it is installed, and
+    # run_until_complete() gives the task a callback that stops the loop, in uvloop too.
+    task = asyncio_module().current_task()
+    if isinstance(interrupt_handler, partial) and interrupt_handler.keywords.get("main_task") is task:
+        return True
+    callbacks = getattr(task, "_callbacks", None) or ()
+    return any("run_until_complete" in getattr(callback, "__qualname__", "") for callback, _ in callbacks)
 
 
 def is_default_interrupt_handler(handler: object) -> bool:

@@ -121,11 +121,11 @@ def _default_signals() -> tuple[signal.Signals, ...]:
     or ignores SIGTERM manages its own shutdown. SIGINT is left alone if the program handles it or has chosen to
     ignore it.
     """
-    if threading.current_thread() is not threading.main_thread() or not is_main_task():
-        return ()
-    if _handler_of(signal.SIGTERM) != signal.SIG_DFL:
+    if threading.current_thread() is not threading.main_thread():
         return ()
     handler = _handler_of(signal.SIGINT)
+    if _handler_of(signal.SIGTERM) != signal.SIG_DFL or not is_main_task(handler):
+        return ()
     inherited = _STARTED_IGNORING_SIGINT and handler == signal.SIG_IGN
     interrupt = (signal.SIGINT,) if inherited or is_default_interrupt_handler(handler) else ()
     return (signal.SIGTERM, *interrupt, *(one for one in _CTRL_BREAK if _handler_of(one) == signal.SIG_DFL))

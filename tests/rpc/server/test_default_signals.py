@@ -2,11 +2,14 @@
 
 import asyncio
 import signal
+from contextlib import closing
+from importlib import import_module
 
 import anyio
 import pytest
 
 from orbit_net.server import Server
+from support.loops import NEEDS_UVLOOP
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 INHERITED = "orbit_net._rpc.server.signals._STARTED_IGNORING_SIGINT"
@@ -39,6 +42,25 @@ async def watched():
 
 def test_serve_in_the_main_task_watches_sigint_and_sigterm(anyio_backend):
     assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
+
+
+@pytest.mark.parametrize("module", ["asyncio", pytest.param("uvloop", marks=NEEDS_UVLOOP)])
+def test_serve_under_run_until_complete_watches_signals_only_in_the_given_task(module):
+    async def in_child():
+        return await asyncio.create_task(watched())
+
+    with closing(import_module(module).new_event_loop()) as loop:
+        assert loop.run_until_complete(watched()) == set(SIGNALS)
+        assert loop.run_until_complete(in_child()) == set()
+
+
+def test_serve_in_a_main_task_that_a_task_factory_has_wrapped_watches_both_signals():
+    async def traced(coroutine):
+        return await coroutine
+
+    with asyncio.Runner() as runner:
+        runner.get_loop().set_task_factory(lambda loop, coro, **more: asyncio.Task(traced(coro), loop=loop, **more))
+        assert runner.run(watched()) == set(SIGNALS)
 
 
 def test_serve_watches_both_signals_if_ignored_sigint_was_inherited(anyio_backend, monkeypatch):

@@ -102,6 +102,25 @@ def test_sigterm_drains_whatever_the_handler_of_sigint(program, anyio_backend, h
     assert ended(process) == (0, ["restored", "end"], "")
 
 
+WRAPPING_FACTORY = """
+async def traced(coro):
+    return await coro
+with asyncio.Runner() as runner:
+    runner.get_loop().set_task_factory(lambda loop, coro, **more: asyncio.Task(traced(coro), loop=loop, **more))
+    runner.run(main())
+"""
+UNTIL_COMPLETE = "loop = asyncio.new_event_loop(); loop.run_until_complete(main()); loop.close()"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+@pytest.mark.parametrize("start", [UNTIL_COMPLETE, WRAPPING_FACTORY], ids=["run_until_complete", "task factory"])
+def test_sigterm_drains_however_the_main_task_was_started(program, start):
+    process, target = program(start=start)
+    assert anyio.run(call_across, signal.SIGTERM, process, target) == [b"0.2"]
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
 async def call_across(number, process, target):
     """Send a signal while a call is open; return the call's outcome in a list."""
     answers = []
