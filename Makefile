@@ -50,7 +50,7 @@ NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 -
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
 
 .PHONY: help demo gen test lint types docs build clean test-all slow floods costs mutants wallets pure interop grpcio conformance \
-	connect-conformance web-clients web-channel windows chaos administer soak grpcio-pure flaky stalls coverage bench profile release lock node-tools go-programs
+	connect-conformance web-clients web-channel windows chaos administer soak grpcio-pure flaky stalls fallbacks coverage bench profile release lock node-tools go-programs
 
 help:
 	@sed -n -e 's/^## //p' -e 's/^\([a-z%-]*\):.*## /  \1	/p' Makefile | sed 's/%/NAME/' | expand -t 23
@@ -189,6 +189,9 @@ flaky: .venv-full/installed ## repeat the suite under CPU load while its process
 stalls: .venv-full/installed ## repeat each async test with clocks that sometimes jump by a second: SEED=n TESTS=path
 	$(BIN)/pytest $(PARALLEL) --ignore=tests/interop -m 'not stress' -p support.stalls \
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
+
+fallbacks: .venv/installed ## run the quick tests of the gRPC layer with all optional private names hidden: TESTS=path
+	$(PURE)/pytest $(PARALLEL) -n 2 --tier=quick -p support.hidden_names $(or $(TESTS),$(addprefix tests/,base rpc grpcio testing))
 
 coverage: .venv-full/group-integrations node-tools ## compare the branch coverage of the quick tier with that of both tiers
 	sh scripts/coverage.sh $(BIN) $(PARALLEL)

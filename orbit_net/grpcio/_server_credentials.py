@@ -77,9 +77,11 @@ class _Tls(Credentials):
 
 
 def _names_in(chain: Any) -> list[str]:
-    """Return the host names of the first certificate of a PEM chain."""
+    """Return the host names of the first certificate of a PEM chain, or none if this Python cannot parse it."""
+    if (decode := getattr(getattr(ssl, "_ssl", None), "_test_decode_cert", None)) is None:  # ssl has no public parser
+        return []
     with memory_file(chain) as path:
-        details = ssl._ssl._test_decode_cert(path)  # type: ignore[attr-defined]  # ssl has no public parser
+        details = decode(path)
     names = [value for kind, value in details.get("subjectAltName", ()) if kind == "DNS"]
     names = names or [value for part in details["subject"] for key, value in part if key == "commonName"]
     return [name.lower() for name in names]

@@ -1,17 +1,14 @@
-"""Every private attribute of another library that the package relies on, each with a probe of what we expect of it."""
+"""A probe of what the package expects of each private name in :mod:`support.tricks`."""
 
 import argparse
-import ast
 import asyncio
 import inspect
-import os
 import re
 import ssl
 import sys
 import threading
-from collections import namedtuple
 from enum import Enum
-from pathlib import Path
+from importlib import import_module
 
 import anyio
 import anyio.abc
@@ -21,10 +18,10 @@ import grpclib.events
 import hpack
 import pytest
 
-import orbit_net
 from orbit_net._rpc.http2.hpack import TableEntries
 from orbit_net.details import ErrorInfo
 from support.programs import output_of
+from support.tricks import OPTIONAL, REQUIRED
 
 PROBES = {}
 """The probe of each attribute name."""
@@ -57,6 +54,7 @@ def test_asyncio_private_api_can_swap_the_running_loop_and_task():
 
 
 @relies_on("_callbacks")
+@pytest.mark.private_names
 def test_eager_future_completion_runs_the_awaiting_task_before_the_next_loop_callback():
     """_base/aio/backend.py: resumes the task that awaits a future from a callback, without another iteration."""
     from orbit_net._base.aio.backend import resume_now
@@ -75,6 +73,7 @@ def test_eager_future_completion_runs_the_awaiting_task_before_the_next_loop_cal
 
 
 @relies_on("_limbo")
+@pytest.mark.private_names
 def test_thread_can_detect_that_thread_start_has_not_returned_yet():
     """_rpc/sync/threads.py: a finalizer can find out that its thread's starter is still waiting."""
     from orbit_net._rpc.sync.threads import is_starting
@@ -93,12 +92,6 @@ def test_thread_can_detect_that_thread_start_has_not_returned_yet():
     thread.start()
     thread.join()
     assert (seen[0], seen[-1], is_starting()) == (True, False, False)
-
-
-@relies_on("_field_defaults")
-def test_named_tuple_exposes_its_field_defaults():
-    """_cluster/actors/durable/classes.py: documented, in spite of its underscore."""
-    assert namedtuple("Point", "x y", defaults=[1])._field_defaults == {"y": 1}
 
 
 @relies_on("_is_coroutine")
@@ -164,12 +157,10 @@ def test_at_fork_reinit_releases_a_held_lock(make):
         lock.release()
 
 
-@relies_on("_register_atexit", "_getframe", "_exit")
-def test_interpreter_has_private_atexit_exit_and_getframe_hooks():
-    """_rpc/sync/loop_thread.py starts its thread before exit; _base/deprecation.py finds the caller's frame."""
+@relies_on("_register_atexit")
+def test_threading_has_a_private_atexit_hook():
+    """_rpc/sync/loops.py: starts its thread before exit."""
     assert callable(threading._register_atexit)
-    assert callable(os._exit)
-    assert sys._getframe().f_code.co_name.startswith("test_interpreter_")
 
 
 @relies_on("_actions")
@@ -180,7 +171,6 @@ def test_argparse_parser_exposes_its_actions():
     assert parser._actions == [action]
 
 
-@relies_on("_value_", "_missing_")
 def test_enums_expose_the_value_and_missing_hooks():
     """Hot paths read a member's value directly; _rpc/codec/runtime.py makes members for unknown numbers."""
 
@@ -218,7 +208,7 @@ def test_pure_protobuf_passes_the_self_check_of_the_compiled_codec(monkeypatch):
     assert output_of("from orbit_net._rpc.codec import pb2_check; print(pb2_check.matches_protobuf())") == ["True"]
 
 
-@relies_on("_sock")
+@relies_on("_sock", "CoreConnection")
 @pytest.mark.once
 def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():
     """_cluster/state/postgres_connection.py closes that file."""
@@ -245,6 +235,7 @@ def test_grpclib_default_tls_context_accepts_verify_paths():
     assert "verify_paths" in inspect.signature(grpclib.client.Channel._get_default_ssl_context).parameters
 
 
+@relies_on("dynamic_entries", "table_size_changes")
 def test_hpack_encoder_accepts_a_replaced_dynamic_table():
     """_rpc/http2/hpack.py: replaces the dynamic table's deque, and edits the pending table size updates."""
     encoder = hpack.Encoder()
@@ -260,13 +251,27 @@ def test_anyio_socket_stream_has_an_abstract_raw_socket_property():
     assert anyio.abc.SocketStream._raw_socket.__isabstractmethod__
 
 
-@relies_on("_test_decode_cert")
+@relies_on("_ssl", "_test_decode_cert")
 def test_private_ssl_certificate_decoder_rejects_a_file_that_is_not_pem(tmp_path):
     """grpcio/_server_credentials.py: reads the host names of a server's certificates, to choose one by SNI."""
     path = tmp_path / "invalid.pem"
     path.write_text("no certificate")
     with pytest.raises(ssl.SSLError, match="PEM"):
         ssl._ssl._test_decode_cert(str(path))
+
+
+@relies_on("_backends", "_asyncio")
+def test_anyio_keeps_its_asyncio_backend_in_a_private_module():
+    """_rpc/sync/loops.py: imports it before a finalizer can need it."""
+    assert issubclass(import_module("anyio._backends._asyncio").backend_class, anyio.abc.AsyncBackend)
+
+
+@relies_on("_overlapped", "_winapi")
+@pytest.mark.skipif(sys.platform != "win32", reason="not applicable: only Windows has these modules")
+def test_windows_modules_can_accept_a_connection_and_wait_for_a_process():
+    """_base/aio/overlapped.py accepts connections; _cluster/node/reloader.py waits for its parent."""
+    assert callable(import_module("_overlapped").Overlapped(0).AcceptEx)
+    assert {"OpenProcess", "SYNCHRONIZE", "WaitForSingleObject", "INFINITE"} <= vars(import_module("_winapi")).keys()
 
 
 @relies_on("_must_rewrite")
@@ -287,25 +292,5 @@ def test_prometheus_value_classes_expose_the_multiprocess_flag():
     assert values.MultiProcessValue()._multiprocess is True
 
 
-@pytest.mark.once
-@pytest.mark.slow
-def test_every_private_name_used_from_another_library_has_a_test():
-    used, defined = set(), {"_replace", "_asdict", "_fields", "_make"}  # the public API of named tuples
-    defined |= {"_SubParsersAction", "_Decompress"}  # only in annotations, which mypy checks
-    root = Path(orbit_net.__file__).parent
-    for path in (path for path in root.rglob("*.py") if path.relative_to(root).parts[0] != "proto"):
-        source = path.read_text()
-        assert not re.search(r"""sys\.modules(\[|\.get\()["'](asyncio|trio)""", source), path
-        for node in ast.walk(ast.parse(source)):
-            match node:
-                case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name, ctx=ast.Store()):
-                    defined.add(name)
-                case ast.Name(id=name, ctx=ast.Store()) | ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
-                    defined.add(name)
-                case ast.Attribute(attr=name):
-                    used.add(name)
-                case ast.Call(func=ast.Name(id="getattr" | "hasattr"), args=[_, ast.Constant(value=name), *_]):
-                    used.add(name)
-                case ast.ImportFrom(module=str(module), names=names) if not module.startswith("orbit_net"):
-                    used.update(each.name for each in names)
-    assert {name for name in used - defined if re.match("_[^_]", name)} <= PROBES.keys()
+def test_every_listed_private_name_has_a_probe():
+    assert PROBES.keys() == {name for table in (OPTIONAL, REQUIRED) for names in table.values() for name in names}

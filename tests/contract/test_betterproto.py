@@ -744,3 +744,14 @@ async def test_early_response_ends_a_client_stream_and_closes_its_iterator(
             assert (await stub.sum(notes)).number == 7
         assert closed == [kind]
         await tasks.settle()
+
+
+def test_stub_class_without_one_of_the_streaming_methods_is_left_unchanged(monkeypatch):
+    class ServiceStub:
+        def _stream_stream(self):
+            pass
+
+    before = dict(vars(ServiceStub))
+    monkeypatch.setattr(betterproto2.grpclib.grpclib_client, "ServiceStub", ServiceStub)
+    compat.install()
+    assert vars(ServiceStub) == before

@@ -327,6 +327,7 @@ def identify(_, context):
 
 
 @pytest.mark.slow
+@pytest.mark.private_names
 async def test_certificate_is_chosen_by_name_and_replaced_by_the_fetcher():
     authority, fetched = Authority(), []
 

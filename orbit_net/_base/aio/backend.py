@@ -1,8 +1,7 @@
 """The asyncio and trio backends: the only module that imports either, and it does so on first use.
 
 anyio detects the running event loop on every call. Hot paths get the loop's native clock, wake-ups and task spawning
-from here once instead. The private attributes used here are listed and tested in
-``tests/base/test_private_attributes.py``.
+from here once instead. The private names used here are listed in ``tests/support/tricks.py``.
 """
 
 from __future__ import annotations
@@ -48,20 +47,23 @@ def _is_asyncio(loop: Any) -> bool:
     return hasattr(loop, "create_task")
 
 
+@cache
+def _asyncio_loop_getter() -> Callable[[], Any]:
+    asyncio = asyncio_module()
+    return getattr(asyncio, "_get_running_loop", None) or partial(_or_none, asyncio.get_running_loop)
+
+
 def _running_asyncio() -> Any:
     """Return this thread's running asyncio loop, or None. Works in callbacks too, and never imports asyncio."""
-    return asyncio_module()._get_running_loop() if "asyncio" in sys.modules else None  # noqa: SLF001
+    return _asyncio_loop_getter()() if "asyncio" in sys.modules else None
 
 
-def loop_caller() -> Callable[..., object]:
-    """Return a thread-safe function that schedules a callback on the running event loop, outside any task.
+def loop_caller(loop: Any = None) -> Callable[..., object]:
+    """Return a thread-safe function that schedules a callback on ``loop`` (default: the running one), outside any task.
 
     That function raises :class:`RuntimeError` once the loop has closed.
     """
-    return _caller_of(running_loop())
-
-
-def _caller_of(loop: Any) -> Callable[..., object]:
+    loop = loop or running_loop()
     function: Callable[..., object] = getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
     return function
 
@@ -115,7 +117,10 @@ def resume_now(future: Any, result: object = None) -> None:
 
     This saves the iteration of the event loop that ``set_result`` would take.
     """
-    waiting = tuple(future._callbacks or ())  # noqa: SLF001
+    try:
+        waiting = tuple(future._callbacks or ())  # noqa: SLF001
+    except AttributeError:
+        waiting = ()
     for step, _ in waiting:
         future.remove_done_callback(step)
     future.set_result(result)
@@ -177,17 +182,16 @@ class EventLoop:
 
     def __init__(self) -> None:
         loop = self._loop = running_loop()
-        self._running: Callable[[], Any]
         if _is_asyncio(loop):
-            self._running = asyncio_module()._get_running_loop  # noqa: SLF001 - a C function; every call uses it
+            self._running = _asyncio_loop_getter()  # a C function; every call uses it
         else:
-            self._running = partial(_token_or_none, trio_module().lowlevel.current_trio_token)
+            self._running = partial(_or_none, trio_module().lowlevel.current_trio_token)
         self.asyncio_task = partial(asyncio_module().current_task, loop) if _is_asyncio(loop) else None
         """Returns the current task. None on trio."""
         self.clock = clock(loop)
         self.call_at: Callable[[float, Callable[[], object]], Any] | None = getattr(loop, "call_at", None)
         """Schedules a callback outside any task and returns a cancellable handle. None on trio."""
-        self.call_soon = _caller_of(loop)
+        self.call_soon = loop_caller(loop)
         """Schedules a callback from any thread. Raises :class:`RuntimeError` once the loop has closed."""
         self.new_scope = type(anyio.CancelScope())
         self.new_wakeup = wakeups(loop)
@@ -258,9 +262,9 @@ class LoneSignal:
         return wakeup.wait()
 
 
-def _token_or_none(current_token: Callable[[], Any]) -> Any:
+def _or_none(get_running: Callable[[], Any]) -> Any:
     try:
-        return current_token()
+        return get_running()
     except RuntimeError:
         return None
 
@@ -269,7 +273,7 @@ def any_loop_runs() -> bool:
     """Return whether an event loop is running in this thread."""
     if _running_asyncio() is not None:
         return True
-    return "trio" in sys.modules and _token_or_none(trio_module().lowlevel.current_trio_token) is not None
+    return "trio" in sys.modules and _or_none(trio_module().lowlevel.current_trio_token) is not None
 
 
 def spawner(loop: Any = None) -> Callable[..., object]:

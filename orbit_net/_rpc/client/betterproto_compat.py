@@ -14,6 +14,7 @@ Stubs on other libraries' channels keep the original behavior.
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Self
 
@@ -44,8 +45,9 @@ def install() -> None:
     for name in _MODULES:
         module = sys.modules.get(name)
         # Do not import them here: both are optional.
-        if module is not None and not hasattr(module.ServiceStub._stream_stream, _MARK):  # noqa: SLF001
-            _replace(module.ServiceStub)
+        if module is not None and not hasattr(getattr(module.ServiceStub, "_stream_stream", None), _MARK):
+            with suppress(AttributeError):  # a version with other methods keeps them
+                _replace(module.ServiceStub)
 
 
 def _replace(stub: Any) -> None:

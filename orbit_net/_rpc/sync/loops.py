@@ -32,7 +32,8 @@ _IN_BROWSER: Final = sys.platform == "emscripten"
 # A finalizer may call while its thread is importing, and the loop would then wait for that import. So everything
 # that a call needs is imported here.
 for _name in ("anyio._backends._asyncio", "encodings.idna"):
-    import_module(_name)
+    with suppress(ImportError):
+        import_module(_name)
 
 _loops: Final[dict[tuple[int, int], LoopThread]] = {}
 """By number and generation. A loop that has failed stays, and the next generation replaces it."""

@@ -46,7 +46,7 @@ def _is_patched() -> bool:
 
 def is_starting() -> bool:
     """Return whether this thread is still in its start-up code, where a finalizer may run while its starter waits."""
-    starting = threading._limbo  # type: ignore[attr-defined]  # noqa: SLF001
+    starting = getattr(threading, "_limbo", ())
     frame = inspect.currentframe() if starting else None
     while frame is not None and frame.f_back is not None:
         frame = frame.f_back

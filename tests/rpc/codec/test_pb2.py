@@ -27,7 +27,7 @@ from orbit_net.compiler.inputs import find_inputs
 from support.everything_google import google
 from support.google_classes import fill, scalar
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.private_names]
 
 PROTO2 = """
 syntax = "proto2";

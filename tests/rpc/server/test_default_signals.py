@@ -44,6 +44,7 @@ def test_serve_in_the_main_task_watches_sigint_and_sigterm(anyio_backend):
     assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
 
 
+@pytest.mark.private_names
 @pytest.mark.parametrize("module", ["asyncio", pytest.param("uvloop", marks=NEEDS_UVLOOP)])
 def test_serve_under_run_until_complete_watches_signals_only_in_the_given_task(module):
     async def in_child():

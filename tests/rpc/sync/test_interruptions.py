@@ -82,6 +82,7 @@ def test_blocking_call_works_from_inside_its_own_dns_lookup(target, monkeypatch)
     assert responses == [None, b"finalizer"]
 
 
+@pytest.mark.private_names
 def test_blocking_call_works_in_a_thread_that_the_event_loop_is_still_starting(target, monkeypatch):
     monkeypatch.setattr(loop_bound, "_check_target", lambda *_: None)  # as if the server were in another process
 

@@ -1,0 +1,86 @@
+"""The modules of the package that read stack frames, patch the classes of others or use their private names.
+
+``tests/base/test_tricks.py`` fails if the package and these lists differ. Prefer a public interface to a new entry.
+Each private name also needs a probe in ``tests/base/test_private_attributes.py``.
+"""
+
+FRAMES = {
+    "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
+    "_base/deprecation.py": "points a warning at the user's line; Python 3.11 has no skip_file_prefixes",
+    "_cluster/actors/durable/copies.py": "finds the original of dataclasses.replace",
+    "_rpc/codec/oneofs.py": "finds which member of a oneof dataclasses.replace changes",
+    "_rpc/sync/threads.py": "detects a finalizer that runs in a starting thread",
+}
+
+PATCHES = {
+    "_cluster/actors/durable/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
+    "_cluster/actors/durable/copies.py": "wraps the constructor and copy methods of a class with unknown fields",
+    "_rpc/client/betterproto_compat.py": "wraps the streaming methods of betterproto's ServiceStub",
+    "_tools/cli/encoding.py": "replaces a missing sys.stdout or sys.stderr, in the command line only",
+    "grpcio/_install.py": "registers the adapter as the module grpc, on request",
+}
+"""Changes to a class or a module that belongs to another library or to the program."""
+
+OWN_CLASSES = {
+    "_base/deprecation.py",
+    "_base/public.py",
+    "_cluster/actors/actor_type.py",
+    "_cluster/actors/durable/schema.py",
+    "_rpc/codec/compilation.py",
+    "_rpc/codec/fields.py",
+    "_rpc/codec/oneofs.py",
+    "_rpc/server/settings.py",
+    "message.py",
+}
+"""Modules that only complete our own classes and their subclasses, or cache a value on a class under our own name."""
+
+OPTIONAL = {
+    "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
+    "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
+    "_rpc/codec/pb2_functions.py": {
+        "_InternalParse",
+        "_Listener",
+        "_OneofListener",
+        "_is_map_entry",
+        "_recursion_limit",
+    },
+    "_rpc/codec/pb2_source.py": {"_concrete_class", "_is_map_entry"},
+    "_rpc/sync/loops.py": {"_asyncio", "_backends"},
+    "_rpc/sync/threads.py": {"_limbo"},
+    "grpcio/_server_credentials.py": {"_ssl", "_test_decode_cert"},
+    "testing/pytest.py": {"_must_rewrite"},
+}
+"""Private names that have a fallback. ``make fallbacks`` runs the tests without them."""
+
+REQUIRED = {
+    # Python: for greenlets, and _is_coroutine only on 3.11. _cancel_status is trio's.
+    "_base/aio/backend.py": {"_cancel_status", "_enter_task", "_is_coroutine", "_leave_task", "_set_running_loop"},
+    # Python, on Windows.
+    "_base/aio/overlapped.py": {"_overlapped", "_proactor", "_register", "_register_with_iocp"},
+    "_cluster/node/reloader.py": {"_winapi"},
+    # Python: after a fork, and _register_atexit only on 3.12.
+    "_base/fork.py": {"_at_fork_reinit"},
+    "_rpc/sync/loops.py": {"_register_atexit"},
+    # Python, in the command line.
+    "_tools/cli/plain.py": {"_actions"},
+    # Without _multiprocess or _selector, the feature raises ConfigurationError.
+    "telemetry/multiprocess.py": {"_at_fork_reinit", "_multiprocess"},
+    "testing/clock.py": {"_clock_resolution", "_runner", "_selector"},
+    # The packages in BOUNDED.
+    "_cluster/keyspace/watch_stream.py": {"_unknown_fields"},
+    "_cluster/state/postgres_connection.py": {"CoreConnection", "_sock"},
+    "_rpc/client/grpclib_events.py": {"_DispatchChannelEvents"},
+    "_rpc/codec/oneofs.py": {"_unknown_fields"},
+    "_rpc/codec/runtime.py": {"_unknown_fields"},
+    "_rpc/http2/hpack.py": {"dynamic_entries", "table_size_changes"},
+    "_rpc/interceptor.py": {"_listeners"},
+    "_rpc/server/grpclib_events.py": {"_DispatchServerEvents"},
+    "_rpc/server/server.py": {"_DispatchServerEvents"},
+    "_rpc/transport/socket_stream.py": {"_raw_socket"},
+    "_rpc/transport/tls_stream.py": {"_raw_socket"},
+    "grpclib/client.py": {"_get_default_ssl_context", "_listeners"},
+}
+"""Private or undocumented names without a fallback."""
+
+BOUNDED = {"anyio", "betterproto2", "grpclib", "hpack", "pg8000", "trio"}
+"""The dependencies that own a name in :data:`REQUIRED`, and so are bounded at the tested minor version."""
