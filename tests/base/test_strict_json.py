@@ -142,7 +142,7 @@ def test_each_json_consumer_rejects_deep_nesting_with_its_own_error_class(error,
 def test_only_the_listed_modules_call_the_stdlib_json_parser():
     """One function reads JSON, except for ProtoJSON, which has rules of its own for duplicate keys and for -0, and
     for hand-edited state, in which a duplicate key or a number that a float would round is an error. An OpenAPI patch
-    is a local file, which may have a BOM or be UTF-16.
+    and a schema file are local files, which may have a BOM or be UTF-16.
     """
     readers = {
         path.stem
@@ -150,4 +150,4 @@ def test_only_the_listed_modules_call_the_stdlib_json_parser():
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Attribute) and ast.unparse(node) in ("json.loads", "json.load", "json.JSONDecoder")
     }
-    assert readers == {"strict_json", "json_reader", "state_actors", "openapi"}
+    assert readers == {"strict_json", "json_reader", "state_actors", "patches", "schema_file"}

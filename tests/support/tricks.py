@@ -70,7 +70,6 @@ REQUIRED = {
     "_cluster/keyspace/watch_stream.py": {"_unknown_fields"},
     "_cluster/state/postgres_connection.py": {"CoreConnection", "_sock"},
     "_rpc/client/grpclib_events.py": {"_DispatchChannelEvents"},
-    "_rpc/codec/oneofs.py": {"_unknown_fields"},
     "_rpc/codec/runtime.py": {"_unknown_fields"},
     "_rpc/http2/hpack.py": {"dynamic_entries", "table_size_changes"},
     "_rpc/interceptor.py": {"_listeners"},

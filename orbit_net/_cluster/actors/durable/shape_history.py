@@ -11,6 +11,7 @@ import json
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.durable.shape_rules import RULES, Finding, Verdict, check_form, compare
 from orbit_net._cluster.actors.durable.shapes import digest, state_part
 
@@ -198,7 +199,7 @@ def _fits(history: History) -> bool:
 def decode_history(data: bytes) -> History:
     """Parse a record. Raises :class:`ValueError`."""
     try:
-        stored = json.loads(data)
+        stored = read_json(data)
         if stored["format"] == FORMAT:
             entries = tuple(read_entry(one["shape"], one["accepted"]) for one in stored["schemas"])
             return History(entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]))
