@@ -73,6 +73,16 @@ def write_unicode_json(value: Any, *, may_be_deep: bool = True) -> str:
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()  # lone surrogates
 
 
+def unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """An ``object_pairs_hook`` for files that are edited or merged. Raises :class:`ValueError` for a repeated field."""
+    fields: dict[str, Any] = {}
+    for name, value in pairs:
+        if name in fields:
+            raise ValueError(f"an object has the field {name!r} twice")
+        fields[name] = value
+    return fields
+
+
 def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a valid JSON number")
 

@@ -17,7 +17,7 @@ from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
 from orbit_net._rpc.codec.pool import SPECIAL
 
-_SCALARS: Final = {
+SCALAR_NAMES: Final = {
     **dict(enumerate(("double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string"), 1)),
     **dict(enumerate(("bytes", "uint32", "enum", "sfixed32", "sfixed64", "sint32", "sint64"), 12)),
 }
@@ -175,7 +175,7 @@ def _fill_map(target: Any, entry: Any, values: Mapping[Any, Any], depth: int, le
     (key_field, field), seen = entry.fields, set()
     for text, value in values.items():
         try:
-            seen.add(key := read_key(_SCALARS[key_field.type], text))
+            seen.add(key := read_key(SCALAR_NAMES[key_field.type], text))
             if field.message_type is not None:
                 _fill(target[key], value, depth - 1, lenient)
             elif (scalar := _scalar(field, value, lenient)) is not None:
@@ -190,7 +190,7 @@ def _fill_map(target: Any, entry: Any, values: Mapping[Any, Any], depth: int, le
 def _scalar(field: Any, value: Any, lenient: bool) -> Any:
     """Return a scalar or the number of an enum value; None for an unknown one that is to be ignored."""
     if (enum := field.enum_type) is None:
-        return read_scalar(_SCALARS[field.type], False, value)
+        return read_scalar(SCALAR_NAMES[field.type], False, value)
     if value is None and _takes_null(field):
         return 0
     if not isinstance(value, str) or value.lstrip("-").isdigit():

@@ -16,7 +16,7 @@ import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
-from orbit_net._base.strict_json import read_json
+from orbit_net._base.strict_json import read_json, unique_fields
 from orbit_net._cluster.state.ids import id_of, reference_of
 from orbit_net._tools.cli.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
 from orbit_net._tools.cli.connection import ConnectionOptions
@@ -315,7 +315,7 @@ def _parse(source: str) -> tuple[str, Any]:
             data = Path(os.path.expanduser(name)).read_bytes()
         else:
             data = sys.stdin.buffer.read() if names_input(source) else argument_text(source)
-        return name, json.loads(data, object_pairs_hook=_object, parse_float=_float, parse_constant=_float)
+        return name, json.loads(data, object_pairs_hook=unique_fields, parse_float=_float, parse_constant=_float)
     except OSError as error:
         raise CommandError(f"cannot read {name}: {error.strerror}") from error
     except UnicodeError as error:
@@ -323,15 +323,6 @@ def _parse(source: str) -> tuple[str, Any]:
     except (ValueError, RecursionError) as error:
         hint = f"; to read the file, write @{source}" if os.path.isfile(source) else ""
         raise CommandError(f"{name} is not valid JSON: {error}{hint}", 2) from None
-
-
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    fields: dict[str, Any] = {}
-    for name, value in pairs:
-        if name in fields:
-            raise ValueError(f"an object has the field {name!r} twice")
-        fields[name] = value
-    return fields
 
 
 def _float(text: str) -> float:

@@ -57,16 +57,19 @@ def hints_of(annotated: Any, *, include_extras: bool = False) -> dict[str, Any]:
         ) from None
 
 
-def stored_name(kind: Any, field: str) -> str:
-    """Return the name of a field of a dataclass, ``TypedDict`` or ``NamedTuple`` in the store and between nodes.
-
-    That is the name in its ``Annotated[..., stored_as(name)]``, or else its own. Raises :class:`ConfigurationError`.
-    """
-    return stored_names(kind, [field])[field]
+def without_aliases(annotation: Any) -> Any:
+    """Return the annotation behind any ``NewType`` and ``type`` statement."""
+    while hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":
+        annotation = getattr(annotation, "__supertype__", None) or annotation.__value__
+    return annotation
 
 
 def stored_names(kind: Any, fields: Iterable[str]) -> dict[str, str]:
-    """Return the :func:`stored_name` of each field. Raises :class:`ConfigurationError` if two have the same."""
+    """Return the name of each field of a dataclass, ``TypedDict`` or ``NamedTuple`` in the store and between nodes.
+
+    That is the name in its ``Annotated[..., stored_as(name)]``, or else its own. Raises :class:`ConfigurationError` if
+    two have the same.
+    """
     hints = hints_of(kind, include_extras=True)
     owners: dict[str, str] = {}
     for field in fields:

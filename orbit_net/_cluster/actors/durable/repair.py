@@ -14,9 +14,9 @@ from orbit_net._cluster.actors.durable.document import FORMAT
 from orbit_net._cluster.actors.durable.editable import validated
 from orbit_net._cluster.actors.durable.inspection import REMINDER, STATE, read_parts, reminder_part
 from orbit_net._cluster.actors.durable.migration import converted
+from orbit_net._cluster.actors.durable.shape_guard import cause_of
 from orbit_net._cluster.actors.durable.storage import MAX_STATE
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, CommitFailed, Conflict, Write
-from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.inspection import Parts
@@ -84,9 +84,8 @@ async def apply(
         except Conflict:
             continue
         except Exception as error:  # noqa: BLE001 - the store may be a user's
-            cause = str(error) if isinstance(error, OrbitError) else type(error).__name__
             what = "may or may not have been" if is_sent and not isinstance(error, CommitFailed) else "was not"
-            return Outcome(Status.UNAVAILABLE.name, f"{actor} {what} changed: {cause}")
+            return Outcome(Status.UNAVAILABLE.name, f"{actor} {what} changed: {cause_of(error)}")
         return Outcome(Status.OK.name, "", version, write.due, discarded)
     return Outcome(Status.ABORTED.name, f"{actor} was not changed: another writer keeps changing it")
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._base.strict_json import unique_fields
 from orbit_net._cluster.actors.durable.shape_history import FORMAT, Entry, History, read_entry
 from orbit_net._cluster.actors.durable.shapes import digest
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 def read_schemas(data: bytes) -> dict[str, History]:
     """Parse a file in UTF-8, UTF-16 or UTF-32, with a BOM or none. Raises :class:`ValueError`."""
     try:
-        stored = json.loads(data, object_pairs_hook=_object)
+        stored = json.loads(data, object_pairs_hook=unique_fields)
     except UnicodeError:
         raise ValueError("it is neither UTF-8 nor UTF-16; save it as UTF-8") from None
     except (json.JSONDecodeError, RecursionError) as error:
@@ -33,13 +34,6 @@ def read_schemas(data: bytes) -> dict[str, History]:
         return {name: _history(one) for name, one in stored["types"].items()}
     except (TypeError, KeyError, AttributeError):
         raise ValueError("it is not a schema file, as 'state check --write' creates it") from None
-
-
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(fields := dict(pairs)) != len(pairs):  # as after a merge
-        names = [name for name, _ in pairs]
-        raise ValueError(f"an object has the field {next(one for one in names if names.count(one) > 1)!r} twice")
-    return fields
 
 
 def _history(stored: Mapping[str, Any]) -> History:

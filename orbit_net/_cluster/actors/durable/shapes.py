@@ -25,10 +25,11 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, Union, get_arg
 import betterproto2
 
 from orbit_net._cluster.actors.actor_type import name_of
-from orbit_net._cluster.actors.durable.classes import is_message, required_keys, stored_names
+from orbit_net._cluster.actors.durable.classes import is_message, required_keys, stored_names, without_aliases
 from orbit_net._cluster.actors.durable.scalars import SCALARS
 from orbit_net._cluster.actors.durable.schema import state_type_of
 from orbit_net._rpc.codec.fields import fields_of
+from orbit_net._rpc.codec.json_foreign import SCALAR_NAMES
 from orbit_net.errors import ConfigurationError
 from orbit_net.message import WellKnownBase
 
@@ -42,11 +43,6 @@ ActorShape: TypeAlias = dict[str, Any]
 
 _HOOKS: Final = ("on_activate", "on_deactivate")
 _WELL_KNOWN: Final = "google.protobuf"
-_PROTO_TYPES: Final = (
-    *("", "double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string", "group", "message"),
-    *("bytes", "uint32", "enum", "sfixed32", "sfixed64", "sint32", "sint64"),
-)
-"""By the number in ``FieldDescriptorProto.Type``."""
 
 
 def digest(value: Any) -> str:
@@ -97,8 +93,7 @@ class _Describer:
         self._keys: dict[Any, str] = {}
 
     def type(self, annotation: Any) -> Any:
-        while hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":
-            annotation = getattr(annotation, "__supertype__", None) or annotation.__value__
+        annotation = without_aliases(annotation)
         origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
         if hasattr(annotation, "__metadata__"):  # Annotated, in an alias
             return self.type(arguments[0])
@@ -229,7 +224,7 @@ class _Describer:
         if field.enum_type is not None:
             members = {one.name: one.number for one in field.enum_type.values}
             return self._class(field.enum_type, field.enum_type.name, lambda _: _members("proto enum", members))
-        return f"proto.{_PROTO_TYPES[field.type]}"
+        return f"proto.{SCALAR_NAMES[field.type]}"
 
 
 def _members(kind: str, members: Mapping[str, Any]) -> dict[str, Any]:

@@ -26,6 +26,7 @@ from orbit_net._cluster.actors.durable.classes import (
     of_named_tuple,
     of_typed_dict,
     stored_names,
+    without_aliases,
 )
 from orbit_net._cluster.actors.durable.conversion import (
     IGNORE_UNKNOWN,
@@ -97,8 +98,7 @@ class Converters:
 
     def of(self, annotation: Any, *, in_union: bool = False) -> Converter:
         """Return the converter of an annotation. Raises :class:`ConfigurationError` if it is not supported."""
-        while hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":
-            annotation = getattr(annotation, "__supertype__", None) or annotation.__value__
+        annotation = without_aliases(annotation)
         origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
         self.is_unbounded |= origin in (Any, object) or origin in self._unfinished or is_message(origin)
         self.has_decimals |= origin is Decimal

@@ -7,7 +7,7 @@ import anyio
 import betterproto2
 import pytest
 
-from orbit_net._cluster.actors.durable.classes import stored_name
+from orbit_net._cluster.actors.durable.classes import stored_names
 from orbit_net._cluster.actors.durable.editable import validated
 from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net._cluster.actors.durable.values import Converters
@@ -65,8 +65,10 @@ def test_renamed_field_has_its_stored_name_in_json(stored):
     ]:
         converter = Converters(stored=stored).of(kind)
         assert (converter.encode(value), converter.decode(written)) == (written, value)
-    assert {stored_name(kind, "balance") for kind in (Plain, Checked, Inheriting, Row, Pair)} == {"credit"}
-    assert stored_name(Inheriting, "next") == "next"
+    assert {stored_names(kind, ["balance"])["balance"] for kind in (Plain, Checked, Inheriting, Row, Pair)} == {
+        "credit"
+    }
+    assert stored_names(Inheriting, ["next"])["next"] == "next"
 
 
 def test_invalid_stored_name_is_rejected_with_its_field():
