@@ -1,6 +1,8 @@
 """The aio client on asyncio and trio, against a native server."""
 
 import asyncio
+import gc
+import itertools
 import json
 from contextlib import asynccontextmanager
 
@@ -131,6 +133,14 @@ async def test_failing_request_iterator_cancels_the_call():
 
     async with connected() as (_, channel):
         assert await channel.stream_unary(SUM)(requests()).code() is grpc.StatusCode.CANCELLED
+
+
+async def test_call_that_ends_before_its_blocking_iterator_leaves_no_generator_open():
+    async with connected() as (_, channel):
+        call = channel.stream_stream(CHAT)(itertools.repeat(b"fail"))
+        assert await call.code() is grpc.StatusCode.NOT_FOUND
+    del call
+    gc.collect()  # trio warns of an abandoned asynchronous generator
 
 
 async def test_aio_call_honours_its_timeout_and_ignores_an_inherited_deadline():

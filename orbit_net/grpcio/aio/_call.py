@@ -172,7 +172,7 @@ class AioExchange(Exchange):
         """Yield the serialized requests. An exception from the iterator cancels the call."""
         own_call.set(self)
         try:
-            async for request in requests if isinstance(requests, AsyncIterable) else _asynchronous(requests):
+            async for request in requests if isinstance(requests, AsyncIterable) else _Asynchronous(requests):
                 payload = self.method._serialize(request)
                 if payload is None:
                     self.abort(UNSERIALIZABLE)
@@ -188,9 +188,20 @@ class AioExchange(Exchange):
             raise
 
 
-async def _asynchronous(requests: Iterable[Any]) -> AsyncIterator[Any]:
-    for request in requests:
-        yield request
+class _Asynchronous:
+    """Not an asynchronous generator, which would have to be closed when the call ends early."""
+
+    def __init__(self, requests: Iterable[Any]) -> None:
+        self._requests = iter(requests)
+
+    def __aiter__(self) -> _Asynchronous:
+        return self
+
+    async def __anext__(self) -> Any:
+        try:
+            return next(self._requests)
+        except StopIteration:
+            raise StopAsyncIteration from None
 
 
 class Droppable:
