@@ -312,7 +312,7 @@ class Message(betterproto2.Message):
 
 
 def _is_set(message: Any, name: str) -> bool:
-    return bool(listed(getattr(message, name)) != message.__dataclass_fields__[name].default_factory())
+    return bool(listed(getattr(message, name)) != type(message).__dataclass_fields__[name].default_factory())
 
 
 class WellKnownBase(Message):

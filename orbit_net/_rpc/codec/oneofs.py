@@ -7,11 +7,11 @@ Fields stay plain attributes, so reading costs nothing. Only a class with a oneo
 from __future__ import annotations
 
 import dataclasses
-import sys
 from functools import wraps
 from inspect import get_annotations
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._rpc.codec.replace import oneofs_of, prepare
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:
@@ -29,22 +29,21 @@ class _Default:
 def enforce_oneofs(cls: Any) -> None:
     """Add a ``__setattr__`` and a constructor to a message class, before ``@dataclass`` processes it."""
     fields = {name: one for name, one in vars(cls).items() if isinstance(one, dataclasses.Field)}
-    by_name: dict[str | None, list[str]] = {}
-    for name, one in fields.items():
-        by_name.setdefault(getattr(one.metadata.get("betterproto"), "group", None), []).append(name)
-    oneofs = [members for name, members in by_name.items() if name is not None and len(members) > 1]
+    oneofs = oneofs_of(fields)
     if not oneofs or cls.__setattr__ is not _put:
         return
     oneof_of = {name: members for members in oneofs for name in members}
 
-    def set_field(self: object, name: str, value: object) -> None:
+    def set_field(self: Any, name: str, value: object) -> None:
         if value is not None and name in oneof_of:
+            if self._orbit_net_prepared is not type(self):
+                prepare(type(self))
             for member in oneof_of[name]:
                 if member != name:
                     _put(self, member, None)
         _put(self, name, value)
 
-    cls.__setattr__ = set_field
+    cls.__setattr__, cls._orbit_net_prepared = set_field, None
     setattr(cls, _SETTER, set_field)
     # Any other class was written by hand, and keeps the constructor of its dataclass.
     generated = all("betterproto" in one.metadata for one in fields.values()) and [*get_annotations(cls)] == [*fields]
@@ -55,6 +54,8 @@ def enforce_oneofs(cls: Any) -> None:
 def assignment(source: Source, cls: Any, name: str, value: str) -> str:
     """Return the statement by which a decoder sets an attribute of ``message``."""
     if cls.__setattr__ is getattr(cls, _SETTER, None):
+        if cls._orbit_net_prepared is not cls:
+            prepare(cls)
         return f"{source.constant('put', _put)}(message, {name!r}, {value})"
     return f"message.{name} = {value}"
 
@@ -62,12 +63,10 @@ def assignment(source: Source, cls: Any, name: str, value: str) -> str:
 def _constructor(assign: Callable[..., bool], names: list[str]) -> Callable[..., None]:
     @wraps(assign)
     def construct(self: Any, /, *positional: Any, **named: Any) -> None:
+        if self._orbit_net_prepared is not type(self):
+            prepare(type(self))
         if assign(self, *positional, **named):
-            given = [*zip(names, positional, strict=False), *named.items()]
-            # The last argument wins. dataclasses.replace() passes the changes first, and then the old values.
-            if sys._getframe(1).f_globals is vars(dataclasses):  # noqa: SLF001
-                given.reverse()
-            for name, value in given:
+            for name, value in [*zip(names, positional, strict=False), *named.items()]:  # the last one wins
                 setattr(self, name, value)
         self.__post_init__()
 

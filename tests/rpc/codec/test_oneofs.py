@@ -2,12 +2,17 @@
 
 import copy
 import inspect
+import math
 import pickle
-from dataclasses import dataclass, fields, replace
+from dataclasses import asdict, dataclass, fields, replace
+from functools import wraps
+from itertools import product
 from random import Random
 
 import pytest
+from betterproto2 import field
 
+from orbit_net.message import Message
 from support.everything.everything.v1 import Everything
 from support.everything_google import google
 
@@ -37,9 +42,106 @@ def test_random_assignments_leave_the_same_member_as_in_google_protobuf():
                 setattr(theirs, name, VALUES[name])
 
 
-def test_dataclass_replace_switches_a_oneof_to_the_given_member():
-    assert replace(Everything(text="a"), number=1) == Everything(number=1)
-    assert replace(Everything(number=1), text="a") == Everything(text="a")
+class Forwarding(Everything):
+    def __init__(self, /, *positional, **named):
+        super().__init__(*positional, **named)
+
+
+class FixedSignature(Everything):
+    def __init__(self, /, number=None, text=None, **others):
+        super().__init__(text=text, number=number, **others)
+
+
+@dataclass(eq=False, repr=False)
+class Extended(Everything):
+    note: str = ""
+
+    def __post_init__(self):
+        super().__post_init__()
+
+
+class Tracing(type(Everything)):
+    def __call__(cls, /, **named):
+        return super().__call__(**named)
+
+
+class Traced(Everything, metaclass=Tracing):
+    pass
+
+
+@pytest.mark.parametrize("kind", [Everything, Forwarding, FixedSignature, Extended, Traced])
+def test_dataclass_replace_switches_a_oneof_to_the_given_member(kind):
+    for change in (replace, getattr(copy, "replace", replace)):
+        for old, new in product(VALUES, repeat=2):
+            changed = change(kind(**{old: VALUES[old]}), **{new: VALUES[new]})
+            assert vars(changed) == vars(kind(**{new: VALUES[new]}))
+    assert replace(kind(real=math.nan), number=1).WhichOneof("choice") == "number"
+
+
+def test_constructors_and_field_lists_of_a_subclass_see_nothing_of_replace():
+    seen = []
+
+    class Recording(Everything):
+        def __init__(self, /, **named):
+            seen.append(named)
+            super().__init__(**named)
+
+    names = [one.name for one in fields(Everything)]
+    message = replace(Recording(text="a"), number=1)
+    assert sorted(seen[-1]) == sorted(names)
+    assert list(message.__dataclass_fields__) == [one.name for one in fields(message)] == list(asdict(message)) == names
+    assert [one.name for one in Recording.__dataclass_fields__.values()] == names
+    assert Recording(text="a", number=1).WhichOneof("choice") == "number"
+
+
+@pytest.mark.parametrize("make", ["parse", "from_json", "from_dict"])
+def test_replace_switches_a_oneof_of_the_first_instance_that_a_decoder_made(make):
+    @dataclass(eq=False, repr=False)
+    class Fresh(Everything):
+        pass
+
+    old = Everything(number=1)
+    message = getattr(Fresh, make)({"parse": bytes(old), "from_json": old.to_json(), "from_dict": old.to_dict()}[make])
+    assert replace(message, text="a").WhichOneof("choice") == "text"
+    assert replace(replace(message, text="a"), number=2).WhichOneof("choice") == "number"
+
+
+def test_replace_works_if_new_has_a_fixed_signature_and_after_the_constructor_was_patched():
+    @dataclass(eq=False, repr=False)
+    class Choice(Message):
+        a: int | None = field(1, "int32", optional=True, group="one")
+        b: int | None = field(2, "int32", optional=True, group="one")
+
+    class Strict(Choice):
+        def __new__(cls, a=None, b=None):
+            return super().__new__(cls)
+
+    assert replace(Strict(a=1), a=2).a == 2
+    assert replace(Choice(b=1), a=2).a == 2
+    original = Choice.__init__
+    Choice.__init__ = wraps(original)(lambda self, a=None, b=None: original(self, a, b))
+    assert replace(Choice(b=1), a=2) == Choice(a=2)
+
+
+def test_assignment_in_post_init_overrides_the_member_given_to_replace():
+    class Normalized(Everything):
+        def __post_init__(self):
+            super().__post_init__()
+            self.text = "a"
+
+    assert replace(Normalized(), number=1).WhichOneof("choice") == "text"
+
+
+def test_last_member_wins_in_a_message_built_while_another_object_is_replaced():
+    @dataclass
+    class Form:
+        number: int
+        text: str
+
+        def __post_init__(self):
+            self.message = Everything(number=self.number, text=self.text)
+
+    assert replace(Form(0, "a"), number=1).message == Everything(text="a")
 
 
 def test_unknown_oneof_is_an_error_that_lists_the_known_ones():

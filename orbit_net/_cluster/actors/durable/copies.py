@@ -15,7 +15,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
-import betterproto2
+from orbit_net._rpc.codec import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,8 +52,6 @@ def _copier(method: Any, report: Report) -> Any:
 def _constructor(method: Any, report: Report) -> Any:
     def initialize(self: Any, /, *positional: Any, **named: Any) -> None:
         original = _replaced(type(self))
-        if isinstance(original, betterproto2.Message):
-            named |= dict.fromkeys(_former_members(original, named))
         method(self, *positional, **named)
         if original is not None:
             report(original, self)
@@ -70,22 +68,13 @@ def _replaced(kind: type) -> Any:
     frame = frame and frame.f_back
     for _ in range(1 if type(kind).__call__ is type.__call__ else _MAX_FRAMES):
         frame = frame and frame.f_back
+        if frame is not None and frame.f_globals is vars(replace):  # its wrapper around a message's constructor
+            frame = frame.f_back
         if frame is None or frame.f_globals is globals():  # the constructor of another object
             break
         if frame.f_globals is vars(dataclasses) and frame.f_code.co_name in ("replace", "_replace"):
             return frame.f_locals[frame.f_code.co_varnames[0]]
     return None
-
-
-def _former_members(message: Any, arguments: dict[str, Any]) -> list[str]:
-    """Return the set members of a message's oneofs that ``replace`` passes beside another member, which must win."""
-    groups = {
-        one.name: group
-        for one in dataclasses.fields(message)
-        if (group := getattr(one.metadata.get("betterproto"), "group", None)) and arguments.get(one.name) is not None
-    }
-    changed = {group for name, group in groups.items() if getattr(message, name) is None}
-    return [name for name, group in groups.items() if group in changed and getattr(message, name) is not None]
 
 
 class _Recipe:
