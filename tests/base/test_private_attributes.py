@@ -245,12 +245,6 @@ def test_hpack_encoder_accepts_a_replaced_dynamic_table():
     assert (entries, encoder.table_size_changes) == ([(b"name", b"value")], [100])
 
 
-@relies_on("_raw_socket")
-def test_anyio_socket_stream_has_an_abstract_raw_socket_property():
-    """_rpc/transport/socket_stream.py: implements this property to get anyio's socket attributes."""
-    assert anyio.abc.SocketStream._raw_socket.__isabstractmethod__
-
-
 @relies_on("_ssl", "_test_decode_cert")
 def test_private_ssl_certificate_decoder_rejects_a_file_that_is_not_pem(tmp_path):
     """grpcio/_server_credentials.py: reads the host names of a server's certificates, to choose one by SNI."""

@@ -36,6 +36,7 @@ OWN_CLASSES = {
 
 OPTIONAL = {
     "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
+    "_base/aio/overlapped.py": {"_proactor", "_register", "_register_with_iocp"},
     "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
     "_rpc/codec/pb2_functions.py": {
         "_InternalParse",
@@ -47,6 +48,7 @@ OPTIONAL = {
     "_rpc/codec/pb2_source.py": {"_concrete_class", "_is_map_entry"},
     "_rpc/sync/loops.py": {"_asyncio", "_backends"},
     "_rpc/sync/threads.py": {"_limbo"},
+    "_tools/cli/plain.py": {"_actions"},
     "grpcio/_server_credentials.py": {"_ssl", "_test_decode_cert"},
     "testing/pytest.py": {"_must_rewrite"},
 }
@@ -56,13 +58,11 @@ REQUIRED = {
     # Python: for greenlets, and _is_coroutine only on 3.11. _cancel_status is trio's.
     "_base/aio/backend.py": {"_cancel_status", "_enter_task", "_is_coroutine", "_leave_task", "_set_running_loop"},
     # Python, on Windows.
-    "_base/aio/overlapped.py": {"_overlapped", "_proactor", "_register", "_register_with_iocp"},
+    "_base/aio/overlapped.py": {"_overlapped"},
     "_cluster/node/reloader.py": {"_winapi"},
     # Python: after a fork, and _register_atexit only on 3.12.
     "_base/fork.py": {"_at_fork_reinit"},
     "_rpc/sync/loops.py": {"_register_atexit"},
-    # Python, in the command line.
-    "_tools/cli/plain.py": {"_actions"},
     # Without _multiprocess or _selector, the feature raises ConfigurationError.
     "telemetry/multiprocess.py": {"_at_fork_reinit", "_multiprocess"},
     "testing/clock.py": {"_clock_resolution", "_runner", "_selector"},
@@ -75,11 +75,9 @@ REQUIRED = {
     "_rpc/interceptor.py": {"_listeners"},
     "_rpc/server/grpclib_events.py": {"_DispatchServerEvents"},
     "_rpc/server/server.py": {"_DispatchServerEvents"},
-    "_rpc/transport/socket_stream.py": {"_raw_socket"},
-    "_rpc/transport/tls_stream.py": {"_raw_socket"},
     "grpclib/client.py": {"_get_default_ssl_context", "_listeners"},
 }
 """Private or undocumented names without a fallback."""
 
-BOUNDED = {"anyio", "betterproto2", "grpclib", "hpack", "pg8000", "trio"}
+BOUNDED = {"betterproto2", "grpclib", "hpack", "pg8000", "trio"}
 """The dependencies that own a name in :data:`REQUIRED`, and so are bounded at the tested minor version."""

@@ -330,3 +330,13 @@ def test_backslashes_in_a_double_quoted_toml_path_are_reported_with_the_remedy(p
     (tmp_path / "node.toml").write_text(f'[node]\nname = "a"\ndata = "{path}"\n', "utf-8")
     assert command_line(["config", "check", str(tmp_path / "node.toml")]) == 1
     assert "single quotes" in "".join(capsys.readouterr())
+
+
+@only_windows
+@on_proactor
+async def test_calls_work_on_a_proactor_loop_without_its_private_names(monkeypatch):
+    for module in ("server.acceptor", "transport.connector", "transport.socket_stream"):
+        monkeypatch.setattr(f"orbit_net._rpc.{module}.running_proactor", lambda: None)
+    with anyio.fail_after(HANG):
+        async with running() as (_, _, stub):
+            assert await stub.unary(b"x" * 3_000_000) == b"x" * 3_000_000

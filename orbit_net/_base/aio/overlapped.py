@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._base.aio.backend import running_loop
+from orbit_net._base.aio.backend import asyncio_module, running_loop
 from orbit_net._base.system import WINDOWS
 
 if TYPE_CHECKING:
@@ -30,8 +30,14 @@ _ERROR_OPERATION_ABORTED: Final = 995
 
 
 def running_proactor() -> Any:
-    """Return the I/O completion port of the running event loop, or None if it is not a Proactor loop."""
-    return getattr(running_loop(), "_proactor", None) if WINDOWS else None
+    """Return the I/O completion port of the running event loop. Without one that we can use, anyio does the waiting."""
+    found = getattr(running_loop(), "_proactor", None) if WINDOWS else None
+    return found if hasattr(found, "_register") and hasattr(found, "_register_with_iocp") else None
+
+
+def is_proactor(loop: object) -> bool:
+    """Return whether ``loop`` is a Proactor loop, whose ``add_reader`` only raises."""
+    return WINDOWS and isinstance(loop, asyncio_module().ProactorEventLoop)
 
 
 class _Operation:

@@ -11,12 +11,12 @@ import anyio.lowlevel
 from anyio import abc, wait_readable, wait_writable
 
 from orbit_net._base.aio.backend import resume_now, running_loop
-from orbit_net._base.aio.overlapped import OverlappedReader, OverlappedSender, running_proactor
+from orbit_net._base.aio.overlapped import OverlappedReader, OverlappedSender, is_proactor, running_proactor
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
     from socket import socket
 
 
@@ -38,7 +38,8 @@ def read_waiter(socket: socket) -> ReadWaiter:
     if proactor := running_proactor():
         return OverlappedReader(proactor, socket)
     loop = running_loop()
-    return _SelectorWaiter(loop, socket) if hasattr(loop, "add_reader") else _PortableWaiter(socket)  # trio has none
+    has_selector = hasattr(loop, "add_reader") and not is_proactor(loop)  # trio has none
+    return _SelectorWaiter(loop, socket) if has_selector else _PortableWaiter(socket)
 
 
 class _PortableWaiter:
@@ -121,8 +122,17 @@ _MAX_PARTS: Final = 64
 _SCATTERS: Final = hasattr(_socket.socket, "sendmsg")
 
 
+def _anyio_address(address: Any) -> Any:
+    """Return an IPv6 address as anyio does: a host, with its scope if it has one, and a port."""
+    if not isinstance(address, tuple) or len(address) != 4:
+        return address
+    host, port, _, scope = address
+    return f"{host.partition('%')[0]}%{scope}" if scope else host, port
+
+
 @set_module("orbit_net.net")
-class SocketStream(abc.SocketStream):
+@abc.SocketStream.register  # a subclass would have to implement a private property
+class SocketStream(abc.ByteStream):
     """A byte stream on a non-blocking socket that awaits only when the socket would block.
 
     One task may receive while another sends. A cancelled :meth:`send` keeps its unsent bytes for the next one, so
@@ -257,9 +267,23 @@ class SocketStream(abc.SocketStream):
         await anyio.lowlevel.checkpoint()
 
     @property
-    def _raw_socket(self) -> _socket.socket:
-        """The socket from which anyio derives the address attributes."""
-        return self._socket
+    def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
+        """The values of :class:`anyio.abc.SocketAttribute`."""
+        raw, keys = self._socket, abc.SocketAttribute
+        has_port = raw.family in (_socket.AF_INET, _socket.AF_INET6)
+        found: dict[Any, Callable[[], Any]] = {
+            keys.family: lambda: raw.family,
+            keys.raw_socket: lambda: raw,
+            keys.local_address: lambda: _anyio_address(raw.getsockname()),
+        }
+        if has_port:
+            found[keys.local_port] = lambda: raw.getsockname()[1]
+        with suppress(OSError):  # not connected any more
+            peer = _anyio_address(raw.getpeername())
+            found[keys.remote_address] = lambda: peer
+            if has_port:
+                found[keys.remote_port] = lambda: peer[1]
+        return found
 
     def __repr__(self) -> str:
         return f"<SocketStream {'closed' if self._closed else self._socket.fileno()}>"

@@ -309,7 +309,7 @@ class TlsStream(ByteStream):
         try:
             if isinstance(self._transport, SocketStream):
                 with suppress(BlockingIOError):
-                    raw = self._transport._raw_socket  # noqa: SLF001 - extra() would cost system calls
+                    raw = self._transport._socket  # noqa: SLF001 - extra() would cost system calls
                     self._incoming.write(raw.recv(_CHUNK))
                     raw.recv(1, socket.MSG_PEEK)  # EOF, or more than tickets can be
                     return True

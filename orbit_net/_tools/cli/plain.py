@@ -43,10 +43,10 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def options_of(name: str) -> list[argparse.Action]:
-    """Return a command's options, without ``--help``."""
+    """Return a command's options, without ``--help``. Only completion and long options with one dash need them."""
     commands = argparse.ArgumentParser().add_subparsers()
     import_module(COMMANDS[name].module).add_to(commands)
-    actions = commands.choices[name]._actions  # noqa: SLF001 - argparse has no public accessor
+    actions = getattr(commands.choices[name], "_actions", ())  # argparse has no public accessor
     return [action for action in actions if action.option_strings and action.dest != "help"]
 
 

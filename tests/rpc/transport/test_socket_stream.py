@@ -218,6 +218,23 @@ async def test_socket_stream_exposes_local_and_remote_address_attributes():
         await stream.aclose()
 
 
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+async def test_socket_stream_has_the_attributes_of_an_anyio_stream(host):
+    def attributes(stream):
+        return {key: get() for key, get in stream.extra_attributes.items() if key is not SocketAttribute.raw_socket}
+
+    try:
+        server = socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    except OSError:
+        pytest.skip("not applicable: no IPv6")
+    with server:
+        async with await anyio.connect_tcp(host, server.getsockname()[1]) as theirs:
+            raw = theirs.extra(SocketAttribute.raw_socket)
+            async with SocketStream(socket.fromfd(raw.fileno(), raw.family, raw.type)) as ours:
+                assert attributes(ours) == attributes(theirs)
+                assert isinstance(ours, anyio.abc.SocketStream)
+
+
 @pytest.mark.posix("Unix sockets")
 async def test_unix_socket_stream_exposes_its_path(tmp_path):
     path = str(tmp_path / "socket")
