@@ -91,10 +91,10 @@ clean: ## remove environments and build output
 
 # Two targets run at a time, because each leaves a core idle now and then. Shared files are installed beforehand.
 # The last targets run alone: they measure CPU time, or hold leases in real time.
-test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.14 and 3.14t
+test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.13, 3.14 and 3.14t
 	$(MAKE) -j2 $(SYNC) conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio python-3.12 python-3.13 \
-		python-pypy mutants sim-raft sim-actors pure $(call pick,,python-3.14 python-3.14t web-clients)
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio python-3.12 python-3.15 \
+		python-pypy mutants sim-raft sim-actors pure $(call pick,,python-3.13 python-3.14 python-3.14t web-clients)
 	$(MAKE) -j2 $(SYNC) windows web-channel grpcio-pure
 	$(MAKE) costs connect-conformance wallets demo
 	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
@@ -127,12 +127,12 @@ wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on ea
 		$(addprefix wallets-,sqlite keyspace $(call pick,outages-short,etcd postgres failover outages))
 
 # Plain assertions save a tenth of the time; the main interpreter explains a failure better.
-python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t or pypy: TESTS=path
+python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t, 3.15 or pypy: TESTS=path
 	@python=$$(sh scripts/find_python.sh $*) || { $(call without,Python $*); exit; }; set -ex; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
 	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick $(SAMPLE_$*)); \
 	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py)
-SAMPLE_3.13 := --sample=2
+SAMPLE_3.15 := --sample=2
 SAMPLE_pypy := --sample=6
 
 pure: .venv/installed dist/wheel ## check that the built wheel, and the environment of make test, need no compiled code

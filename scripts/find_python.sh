@@ -21,7 +21,7 @@ try_version() {
 case ${1:-} in
     main)
         try 'sys.version_info >= (3, 11)' python3 python
-        for version in 3.11 3.12 3.13 3.14; do try_version $version; done
+        for version in 3.11 3.12 3.13 3.14 3.15; do try_version $version; done
         echo "found no CPython 3.11 or newer with the venv module" >&2
         ;;
     pypy) exec sh scripts/debian_python.sh pypy ;;
