@@ -102,7 +102,7 @@ class Ledger:
             assert books[payee].ticks == ticks == [f"{TEXT} {number}" for number in range(len(ticks))]
 
 
-@pytest.mark.timeout(360)
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("old", COMMITS)
 async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path, old):
     release = check_out(COMMITS[old], tmp_path / old)

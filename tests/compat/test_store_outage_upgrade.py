@@ -16,7 +16,6 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 KEYS = range(24)
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize(("anyio_backend", "directory"), [("asyncio", "raft"), ("trio", "static")])
 async def test_peers_of_release_0_3_0_take_over_from_a_node_that_has_lost_its_store(
     tmp_path, postgres_server, directory

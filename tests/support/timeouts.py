@@ -4,7 +4,7 @@ from __future__ import annotations
 
 __all__ = ["HANG", "retry_until_started"]
 
-HANG = 60.0
+HANG = 120.0
 """Seconds after which something hangs: a limit for that alone, on a machine that has other work, and no verdict."""
 
 

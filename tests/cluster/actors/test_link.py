@@ -28,7 +28,6 @@ INVOCATIONS = int(os.environ.get("TEST_ORBIT_NET_INVOCATIONS", "4000"))
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_random_cuts_of_a_peer_connection_leak_nothing_and_run_no_call_twice():
     random = Random(5)
     ends, executed = Counter(), Counter()

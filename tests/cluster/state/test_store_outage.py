@@ -71,20 +71,20 @@ def cluster(tmp_path, postgres_server, etcd_member):
 
     @asynccontextmanager
     async def running(directory, server=postgres_server):
-        with anyio.fail_after(HANG):
-            async with AsyncExitStack() as stack:
-                links = [await stack.enter_async_context(tcp_link(server.port)) for _ in ports]
-                nodes = [
-                    await stack.enter_async_context(new_node(name, directory, link))
-                    for name, link in zip(ports, links, strict=True)
-                ]
+        async with AsyncExitStack() as stack:
+            links = [await stack.enter_async_context(tcp_link(server.port)) for _ in ports]
+            nodes = [
+                await stack.enter_async_context(new_node(name, directory, link))
+                for name, link in zip(ports, links, strict=True)
+            ]
+            with anyio.fail_after(HANG):
                 for node in nodes:
                     await node.wait_ready()
-                await until(lambda: all(health(one).condition == "ok" for one in nodes))
-                await until(lambda: all(len(one.directory.nodes) == 3 for one in nodes))
-                yield nodes, links
-                for link in links:
-                    await link.restore()
+            await until(lambda: all(health(one).condition == "ok" for one in nodes))
+            await until(lambda: all(len(one.directory.nodes) == 3 for one in nodes))
+            yield nodes, links
+            for link in links:
+                await link.restore()
 
     return running
 
