@@ -38,7 +38,7 @@ MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
-LONGEST := attacks or test_every_checkpoint or test_against_etcd or test_random_programs.py or test_default_keepalive
+LONGEST := tests/cluster/|test_default_keepalive
 WINDOWS := .tools/windows
 WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rpc/sync/test_exit.py \
 	tests/cluster/wal/test_files.py $(addprefix tests/rpc/transport/test_,socket_stream.py loss.py tls.py) \
@@ -101,7 +101,7 @@ test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-progr
 
 slow: .venv/installed .venv-full/group-integrations node-tools go-programs ## run the slow tier, without interop and stress tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=slow --list-quick=.venv-full/quick-cases \
-		--ignore=tests/interop -m 'not stress' $(call pick,-k 'not (trio and ($(LONGEST)))')
+		--ignore=tests/interop -m 'not stress' $(call pick,--one-loop='$(LONGEST)')
 	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
 	@cmp -s .venv/quick-cases .venv-full/quick-cases || \
 		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"

@@ -14,6 +14,7 @@ The quick tier runs without compiled packages and the slow tier with them, so th
 depend on what is installed. ``make slow`` checks this by comparing the files that ``--list-quick`` writes.
 """
 
+import re
 from collections import defaultdict
 from hashlib import blake2b
 from pathlib import Path
@@ -35,6 +36,7 @@ LOOP = "anyio_backend"
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=["quick", "slow", "windows"], help="run one tier (default: all cases)")
     parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N of the selected cases")
+    parser.addoption("--one-loop", default="", metavar="REGEX", help="run matching cases marked slow on one loop each")
     parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
 
 
@@ -46,11 +48,13 @@ def pytest_ignore_collect(collection_path, config):
 def pytest_collection_modifyitems(config, items):
     _select_tier(config, items)  # before -m and -k, which must not change the tiers
     yield
-    step = config.getoption("sample")
-    if step > 1:
-        chosen = set(sorted(items, key=lambda item: _shuffled(item.nodeid))[::step])
-        config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
-        items[:] = [item for item in items if item in chosen]
+    pattern, chosen = config.getoption("one_loop"), {}
+    for item in sorted(items, key=lambda item: _shuffled(item.nodeid)):
+        is_shared = pattern and item.get_closest_marker("slow") and re.search(pattern, item.nodeid)
+        chosen.setdefault((item.nodeid.partition("[")[0], *_values(item, loops=False)) if is_shared else item, item)
+    kept = set([*chosen.values()][:: config.getoption("sample")])
+    config.hook.pytest_deselected(items=[item for item in items if item not in kept])
+    items[:] = [item for item in items if item in kept]
 
 
 def _select_tier(config, items):
@@ -82,12 +86,16 @@ def _sample(cases):
     """Yield each case of one test that adds something to those before it, in a shuffled order."""
     all_loops, seen = _is_in(cases[0].path, ALL_LOOPS), set()
     for case in sorted(cases, key=lambda case: _shuffled(case.nodeid)):
-        parameters = case.callspec.params if hasattr(case, "callspec") else {}
-        values = [(name, id(value)) for name, value in parameters.items() if all_loops or name != LOOP]
+        values = _values(case, loops=all_loops)
         features = set(values) if len(cases) > SAMPLE_ABOVE else {tuple(values)}
         if not features <= seen:
             seen |= features
             yield case
+
+
+def _values(case, *, loops):
+    parameters = case.callspec.params if hasattr(case, "callspec") else {}
+    return [(name, id(value)) for name, value in parameters.items() if loops or name != LOOP]
 
 
 def _shuffled(name):

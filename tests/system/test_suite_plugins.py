@@ -179,3 +179,20 @@ def test_pytest_sample_option_selects_a_repeatable_share_of_the_tests(tmp_path):
     collect = [tmp_path, "-p", "support.tiers", "--co", "-q", "-k", "product", "--sample=5"]
     first, second = (re.findall(r"::(\S+)", run_pytest(*collect).stdout) for _ in range(2))
     assert (len(first), first) == (10, second)
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_one_loop_option_keeps_each_matching_slow_case_on_one_loop(tmp_path):
+    (tmp_path / "test_loops.py").write_text(
+        "import pytest\n"
+        "@pytest.fixture(params=['asyncio', 'trio'])\ndef anyio_backend(): pass\n"
+        "@pytest.mark.slow\n@pytest.mark.parametrize('a', range(9))\ndef test_long(anyio_backend, a): pass\n"
+        "@pytest.mark.slow\ndef test_other(anyio_backend): pass\n"
+        "def test_long_unmarked(anyio_backend): pass\n",
+        "utf-8",
+    )
+    listed = run_pytest(tmp_path, "-p", "support.tiers", "--co", "-q", "--one-loop=test_long").stdout
+    loops, values = zip(*re.findall(r"test_long\[(\w+)-(\d)", listed), strict=True)
+    assert (set(loops), sorted(values)) == ({"asyncio", "trio"}, list("012345678"))
+    assert listed.count("test_other[") == listed.count("test_long_unmarked[") == 2
