@@ -30,6 +30,7 @@ from orbit_net._rpc.sync.request_queue import RequestThread
 from orbit_net.client import Connectivity
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpcio import _interfaces as base
+from orbit_net.grpcio import _signatures
 from orbit_net.grpcio._common import describe, from_native
 from orbit_net.grpcio._credentials import Security, security_of
 from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Ending, Exchange, Method
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
     from orbit_net import client
     from orbit_net._rpc.sync.loop_thread import LoopThread
     from orbit_net.grpcio._exchange import Payload
-    from orbit_net.grpcio._types import CallCredentials, ChannelCredentials, Compression
+    from orbit_net.grpcio._types import ChannelCredentials, Compression
     from orbit_net.grpcio._typing import ChannelArgumentType, DeserializingFunction, MetadataType, SerializingFunction
 
 _log = logging.getLogger("orbit_net.grpcio")
@@ -513,108 +514,20 @@ class _MultiCallable(Method):
         return call._response[0], call
 
 
-class _UnaryUnaryMultiCallable(_MultiCallable, base.UnaryUnaryMultiCallable):
+class _UnaryUnaryMultiCallable(_MultiCallable, _signatures.UnaryUnary):
     _cardinality = Cardinality.UNARY_UNARY
 
-    def __call__(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._complete(request, timeout, metadata, credentials, wait_for_ready, compression)[0]
 
-    def with_call(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> tuple[Any, base.Call]:
-        return self._complete(request, timeout, metadata, credentials, wait_for_ready, compression)
-
-    def future(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> _Rendezvous:
-        return self._start(request, timeout, metadata, credentials, wait_for_ready, compression)
-
-
-class _UnaryStreamMultiCallable(_MultiCallable, base.UnaryStreamMultiCallable):
+class _UnaryStreamMultiCallable(_MultiCallable, _signatures.UnaryStream):
     _cardinality = Cardinality.UNARY_STREAM
 
-    def __call__(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> _Rendezvous:
-        return self._start(request, timeout, metadata, credentials, wait_for_ready, compression)
 
-
-class _StreamUnaryMultiCallable(_MultiCallable, base.StreamUnaryMultiCallable):
+class _StreamUnaryMultiCallable(_MultiCallable, _signatures.StreamUnary):
     _cardinality = Cardinality.STREAM_UNARY
 
-    def __call__(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._complete(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)[0]
 
-    def with_call(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> tuple[Any, base.Call]:
-        return self._complete(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
-
-    def future(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> _Rendezvous:
-        return self._start(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
-
-
-class _StreamStreamMultiCallable(_MultiCallable, base.StreamStreamMultiCallable):
+class _StreamStreamMultiCallable(_MultiCallable, _signatures.StreamStream):
     _cardinality = Cardinality.STREAM_STREAM
-
-    def __call__(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> _Rendezvous:
-        return self._start(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
 
 
 class Channel(CoreChannel, base.Channel):

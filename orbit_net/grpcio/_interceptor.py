@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Self
 
 from orbit_net.grpcio import _interfaces as base
+from orbit_net.grpcio import _signatures
 from orbit_net.grpcio._channel import _Finished
 from orbit_net.grpcio._types import RpcError, StatusCode
 
@@ -102,6 +103,9 @@ class _FailureOutcome(RpcError, _Finished):
 class _MultiCallable:
     """Runs one interceptor around the callable that ``inner(method)`` returns."""
 
+    _entry: str
+    """The method of that callable which starts a call without waiting for it."""
+
     def __init__(self, inner: Callable[[str], Any], method: str, intercept: Callable[..., Any]) -> None:
         self._inner = inner
         self._method = method
@@ -126,108 +130,28 @@ class _MultiCallable:
         call = self._intercept(partial(self._proceed_blocking, details), details, request)
         return call.result(), call
 
-    def _start(self, entry: str, request: Any, *options: Any) -> Any:
+    def _start(self, request: Any, *options: Any) -> Any:
         details = _ClientCallDetails(self._method, *options)
         try:
-            return self._intercept(partial(self._proceed, entry, details), details, request)
+            return self._intercept(partial(self._proceed, self._entry, details), details, request)
         except Exception as error:  # noqa: BLE001 - raised by result() or next()
             return _FailureOutcome(error)
 
 
-class _UnaryUnaryMultiCallable(_MultiCallable, base.UnaryUnaryMultiCallable):
-    def __call__(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._complete(request, timeout, metadata, credentials, wait_for_ready, compression)[0]
-
-    def with_call(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> tuple[Any, base.Call]:
-        return self._complete(request, timeout, metadata, credentials, wait_for_ready, compression)
-
-    def future(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._start("future", request, timeout, metadata, credentials, wait_for_ready, compression)
+class _UnaryUnaryMultiCallable(_MultiCallable, _signatures.UnaryUnary):
+    _entry = "future"
 
 
-class _UnaryStreamMultiCallable(_MultiCallable, base.UnaryStreamMultiCallable):
-    def __call__(
-        self,
-        request: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._start("__call__", request, timeout, metadata, credentials, wait_for_ready, compression)
+class _UnaryStreamMultiCallable(_MultiCallable, _signatures.UnaryStream):
+    _entry = "__call__"
 
 
-class _StreamUnaryMultiCallable(_MultiCallable, base.StreamUnaryMultiCallable):
-    def __call__(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._complete(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)[0]
-
-    def with_call(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> tuple[Any, base.Call]:
-        return self._complete(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
-
-    def future(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._start("future", request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
+class _StreamUnaryMultiCallable(_MultiCallable, _signatures.StreamUnary):
+    _entry = "future"
 
 
-class _StreamStreamMultiCallable(_MultiCallable, base.StreamStreamMultiCallable):
-    def __call__(
-        self,
-        request_iterator: Any,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._start("__call__", request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
+class _StreamStreamMultiCallable(_MultiCallable, _signatures.StreamStream):
+    _entry = "__call__"
 
 
 class _Channel(base.Channel):

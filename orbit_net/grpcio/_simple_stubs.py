@@ -9,7 +9,7 @@ from orbit_net.grpcio._channel import secure_channel
 from orbit_net.grpcio._credentials import insecure_channel_credentials, ssl_channel_credentials
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from orbit_net.grpcio._interfaces import Channel
     from orbit_net.grpcio._types import CallCredentials, ChannelCredentials, Compression
@@ -36,89 +36,64 @@ def _channel(
     return _cached_channel(target, chosen, tuple(map(tuple, options or ())), compression)
 
 
-def unary_unary(
-    request: Any,
-    target: str,
-    method: str,
-    request_serializer: SerializingFunction | None = None,
-    response_deserializer: DeserializingFunction | None = None,
-    options: Sequence[ChannelArgumentType] = (),
-    channel_credentials: ChannelCredentials | None = None,
-    insecure: bool = False,
-    call_credentials: CallCredentials | None = None,
-    compression: Compression | None = None,
-    wait_for_ready: bool | None = None,
-    timeout: float | None = _DEFAULT_TIMEOUT,
-    metadata: MetadataType | None = None,
-    _registered_method: bool | None = False,
-) -> Any:
-    """Make a unary-unary call on a cached channel. By default it uses TLS and waits for the channel to be ready."""
-    channel = _channel(target, options, channel_credentials, insecure, compression)
-    call = channel.unary_unary(method, request_serializer, response_deserializer)
-    return call(request, timeout, metadata, call_credentials, wait_for_ready is None or wait_for_ready)
+def _named(function: Callable[..., Any], kind: str) -> Callable[..., Any]:
+    function.__name__ = function.__qualname__ = kind  # pickle finds a function by its name
+    function.__doc__ = (
+        f"Make a {kind.replace('_', '-')} call on a cached channel. "
+        "By default it uses TLS and waits for the channel to be ready."
+    )
+    return function
 
 
-def unary_stream(
-    request: Any,
-    target: str,
-    method: str,
-    request_serializer: SerializingFunction | None = None,
-    response_deserializer: DeserializingFunction | None = None,
-    options: Sequence[ChannelArgumentType] = (),
-    channel_credentials: ChannelCredentials | None = None,
-    insecure: bool = False,
-    call_credentials: CallCredentials | None = None,
-    compression: Compression | None = None,
-    wait_for_ready: bool | None = None,
-    timeout: float | None = _DEFAULT_TIMEOUT,
-    metadata: MetadataType | None = None,
-    _registered_method: bool | None = False,
-) -> Any:
-    """Make a unary-stream call on a cached channel. By default it uses TLS and waits for the channel to be ready."""
-    channel = _channel(target, options, channel_credentials, insecure, compression)
-    call = channel.unary_stream(method, request_serializer, response_deserializer)
-    return call(request, timeout, metadata, call_credentials, wait_for_ready is None or wait_for_ready)
+def _with_request(kind: str) -> Callable[..., Any]:
+    def invoke(
+        request: Any,
+        target: str,
+        method: str,
+        request_serializer: SerializingFunction | None = None,
+        response_deserializer: DeserializingFunction | None = None,
+        options: Sequence[ChannelArgumentType] = (),
+        channel_credentials: ChannelCredentials | None = None,
+        insecure: bool = False,
+        call_credentials: CallCredentials | None = None,
+        compression: Compression | None = None,
+        wait_for_ready: bool | None = None,
+        timeout: float | None = _DEFAULT_TIMEOUT,
+        metadata: MetadataType | None = None,
+        _registered_method: bool | None = False,
+    ) -> Any:
+        channel = _channel(target, options, channel_credentials, insecure, compression)
+        call = getattr(channel, kind)(method, request_serializer, response_deserializer)
+        return call(request, timeout, metadata, call_credentials, wait_for_ready is None or wait_for_ready)
+
+    return _named(invoke, kind)
 
 
-def stream_unary(
-    request_iterator: Iterator[Any],
-    target: str,
-    method: str,
-    request_serializer: SerializingFunction | None = None,
-    response_deserializer: DeserializingFunction | None = None,
-    options: Sequence[ChannelArgumentType] = (),
-    channel_credentials: ChannelCredentials | None = None,
-    insecure: bool = False,
-    call_credentials: CallCredentials | None = None,
-    compression: Compression | None = None,
-    wait_for_ready: bool | None = None,
-    timeout: float | None = _DEFAULT_TIMEOUT,
-    metadata: MetadataType | None = None,
-    _registered_method: bool | None = False,
-) -> Any:
-    """Make a stream-unary call on a cached channel. By default it uses TLS and waits for the channel to be ready."""
-    channel = _channel(target, options, channel_credentials, insecure, compression)
-    call = channel.stream_unary(method, request_serializer, response_deserializer)
-    return call(request_iterator, timeout, metadata, call_credentials, wait_for_ready is None or wait_for_ready)
+def _with_iterator(kind: str) -> Callable[..., Any]:
+    def invoke(
+        request_iterator: Iterator[Any],
+        target: str,
+        method: str,
+        request_serializer: SerializingFunction | None = None,
+        response_deserializer: DeserializingFunction | None = None,
+        options: Sequence[ChannelArgumentType] = (),
+        channel_credentials: ChannelCredentials | None = None,
+        insecure: bool = False,
+        call_credentials: CallCredentials | None = None,
+        compression: Compression | None = None,
+        wait_for_ready: bool | None = None,
+        timeout: float | None = _DEFAULT_TIMEOUT,
+        metadata: MetadataType | None = None,
+        _registered_method: bool | None = False,
+    ) -> Any:
+        channel = _channel(target, options, channel_credentials, insecure, compression)
+        call = getattr(channel, kind)(method, request_serializer, response_deserializer)
+        return call(request_iterator, timeout, metadata, call_credentials, wait_for_ready is None or wait_for_ready)
+
+    return _named(invoke, kind)
 
 
-def stream_stream(
-    request_iterator: Iterator[Any],
-    target: str,
-    method: str,
-    request_serializer: SerializingFunction | None = None,
-    response_deserializer: DeserializingFunction | None = None,
-    options: Sequence[ChannelArgumentType] = (),
-    channel_credentials: ChannelCredentials | None = None,
-    insecure: bool = False,
-    call_credentials: CallCredentials | None = None,
-    compression: Compression | None = None,
-    wait_for_ready: bool | None = None,
-    timeout: float | None = _DEFAULT_TIMEOUT,
-    metadata: MetadataType | None = None,
-    _registered_method: bool | None = False,
-) -> Any:
-    """Make a stream-stream call on a cached channel. By default it uses TLS and waits for the channel to be ready."""
-    channel = _channel(target, options, channel_credentials, insecure, compression)
-    call = channel.stream_stream(method, request_serializer, response_deserializer)
-    return call(request_iterator, timeout, metadata, call_credentials, wait_for_ready is None or wait_for_ready)
+unary_unary = _with_request("unary_unary")
+unary_stream = _with_request("unary_stream")
+stream_unary = _with_iterator("stream_unary")
+stream_stream = _with_iterator("stream_stream")

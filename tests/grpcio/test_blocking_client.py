@@ -1,6 +1,7 @@
 """The blocking client, against a native server. The slow cases run the same bodies on grpcio."""
 
 import gc
+import inspect
 import pickle
 import queue
 import socket
@@ -255,6 +256,14 @@ def test_experimental_simple_stubs_share_one_cached_channel(target):
     assert list(grpcio.experimental.stream_stream(iter([b"a"]), target, CHAT, insecure=True)) == [b"a"]
     assert _cached_channel.cache_info().currsize == 1
     _cached_channel.cache_clear()
+
+
+@pytest.mark.parametrize("kind", ["unary_unary", "unary_stream", "stream_unary", "stream_stream"])
+def test_simple_stubs_have_grpcios_names_and_can_be_pickled(kind):
+    function = getattr(grpcio.experimental, kind)
+    first = "request" if kind.startswith("unary") else "request_iterator"
+    assert (function.__name__, next(iter(inspect.signature(function).parameters))) == (kind, first)
+    assert pickle.loads(pickle.dumps(function)) is function
 
 
 def test_grpcio_stream_runs_done_callbacks_before_raising_to_its_reader(target, monkeypatch):

@@ -93,10 +93,7 @@ class _MultiCallable(Method):
         return self._create(AioExchange(method, *options, compression), request)
 
 
-class UnaryUnaryMultiCallable(_MultiCallable, base.UnaryUnaryMultiCallable[Any, Any]):
-    _cardinality = Cardinality.UNARY_UNARY
-    _intercepted = _interceptor.InterceptedUnaryUnaryCall
-
+class _UnaryRequest(_MultiCallable):
     def __call__(
         self,
         request: Any,
@@ -108,66 +105,50 @@ class UnaryUnaryMultiCallable(_MultiCallable, base.UnaryUnaryMultiCallable[Any, 
         compression: Compression | None = None,
     ) -> Any:
         return self._start(request, timeout, metadata, credentials, wait_for_ready, compression)
+
+
+class _StreamRequest(_MultiCallable):
+    def __call__(
+        self,
+        request_iterator: RequestIterableType | None = None,
+        timeout: float | None = None,
+        metadata: MetadataType | None = None,
+        credentials: CallCredentials | None = None,
+        wait_for_ready: bool | None = None,
+        compression: Compression | None = None,
+    ) -> Any:
+        return self._start(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
+
+
+class UnaryUnaryMultiCallable(_UnaryRequest, base.UnaryUnaryMultiCallable[Any, Any]):
+    _cardinality = Cardinality.UNARY_UNARY
+    _intercepted = _interceptor.InterceptedUnaryUnaryCall
 
     def _create(self, exchange: AioExchange, request: Any) -> UnaryUnaryCall:
         exchange.start_with(request, park=True)
         return UnaryUnaryCall(exchange)
 
 
-class UnaryStreamMultiCallable(_MultiCallable, base.UnaryStreamMultiCallable[Any, Any]):
+class UnaryStreamMultiCallable(_UnaryRequest, base.UnaryStreamMultiCallable[Any, Any]):
     _cardinality = Cardinality.UNARY_STREAM
     _intercepted = _interceptor.InterceptedUnaryStreamCall
-
-    def __call__(
-        self,
-        request: Any,
-        *,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._start(request, timeout, metadata, credentials, wait_for_ready, compression)
 
     def _create(self, exchange: AioExchange, request: Any) -> UnaryStreamCall:
         exchange.start_with(request, park=False)
         return UnaryStreamCall(exchange)
 
 
-class StreamUnaryMultiCallable(_MultiCallable, base.StreamUnaryMultiCallable[Any, Any]):
+class StreamUnaryMultiCallable(_StreamRequest, base.StreamUnaryMultiCallable[Any, Any]):
     _cardinality = Cardinality.STREAM_UNARY
     _intercepted = _interceptor.InterceptedStreamUnaryCall
-
-    def __call__(
-        self,
-        request_iterator: RequestIterableType | None = None,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._start(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
 
     def _create(self, exchange: AioExchange, request: Any) -> StreamUnaryCall:
         return StreamUnaryCall(exchange, request)
 
 
-class StreamStreamMultiCallable(_MultiCallable, base.StreamStreamMultiCallable[Any, Any]):
+class StreamStreamMultiCallable(_StreamRequest, base.StreamStreamMultiCallable[Any, Any]):
     _cardinality = Cardinality.STREAM_STREAM
     _intercepted = _interceptor.InterceptedStreamStreamCall
-
-    def __call__(
-        self,
-        request_iterator: RequestIterableType | None = None,
-        timeout: float | None = None,
-        metadata: MetadataType | None = None,
-        credentials: CallCredentials | None = None,
-        wait_for_ready: bool | None = None,
-        compression: Compression | None = None,
-    ) -> Any:
-        return self._start(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
 
     def _create(self, exchange: AioExchange, request: Any) -> StreamStreamCall:
         return StreamStreamCall(exchange, request)
