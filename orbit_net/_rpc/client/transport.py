@@ -47,6 +47,31 @@ class PendingCall(Protocol):
         """Handle the failure to get a connection."""
 
 
+class WrappedCall:
+    """Base class of a :class:`PendingCall` that stands in for ``call``, to intercept ``begin`` and ``refuse``."""
+
+    __slots__ = ("call", "wait_for_ready")
+
+    call: PendingCall
+    wait_for_ready: bool
+
+    @property
+    def fields(self) -> Sequence[Field]:
+        return self.call.fields
+
+    @property
+    def hash_key(self) -> bytes | None:
+        return self.call.hash_key
+
+    @property
+    def stream(self) -> AttemptStream | None:
+        return self.call.stream
+
+    @property
+    def tried(self) -> Sequence[ClientConnection]:
+        return self.call.tried
+
+
 class StreamSource(Protocol[Pending]):
     """A provider of streams: the channel's transport, or the hedged attempts of one call. No method blocks."""
 

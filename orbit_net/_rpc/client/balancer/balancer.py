@@ -26,6 +26,7 @@ from orbit_net._rpc.client.balancer.server_watch import ServerWatch
 from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.resolver.resolver_wrapper import ResolverWrapper
+from orbit_net._rpc.client.transport import WrappedCall
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 
@@ -43,10 +44,9 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.resolver.resolution import Resolution, ResolvedEndpoint, Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.settings import ChannelSettings
-    from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
+    from orbit_net._rpc.client.stream import ClientConnection, TransportStream
     from orbit_net._rpc.client.subchannel import Subchannel
     from orbit_net._rpc.client.transport import ClientTransport, PendingCall
-    from orbit_net._rpc.http2.header_block import Field
     from orbit_net.errors import OrbitError
 
 
@@ -133,28 +133,16 @@ _HEDGE_PICKS = 8
 """The number of extra picks that a hedged attempt makes to find a different backend."""
 
 
-class QueuedCall:
+class QueuedCall(WrappedCall):
     """A call in one subchannel's queue. If that refuses it, another backend may still take it."""
 
-    __slots__ = ("_queues", "backend", "call", "fields", "hash_key", "wait_for_ready")
+    __slots__ = ("_queues", "backend")
 
     def __init__(self, call: PendingCall, backend: Backend, queues: StreamQueues, *, wait_for_ready: bool) -> None:
         self.call = call
         self.backend = backend
-        self.fields: Sequence[Field] = call.fields
-        self.hash_key = call.hash_key
         self.wait_for_ready = wait_for_ready
         self._queues = queues
-
-    @property
-    def stream(self) -> AttemptStream | None:
-        """The stream of the call."""
-        return self.call.stream
-
-    @property
-    def tried(self) -> Sequence[ClientConnection]:
-        """The connections that the call should avoid."""
-        return self.call.tried
 
     def begin(self, connection: ClientConnection) -> TransportStream | None:
         """Start the call on ``connection``."""

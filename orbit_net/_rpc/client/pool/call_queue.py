@@ -14,40 +14,29 @@ from typing import TYPE_CHECKING
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.stream_shortage import StreamShortage
 from orbit_net._rpc.client.subchannel import Subchannel
+from orbit_net._rpc.client.transport import WrappedCall
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net.errors import NetworkError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from orbit_net._rpc.client.pool.endpoint import Endpoint, Member
     from orbit_net._rpc.client.pool.pooled_connection import PooledCall
-    from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
+    from orbit_net._rpc.client.stream import ClientConnection, TransportStream
     from orbit_net._rpc.client.transport import PendingCall
     from orbit_net.errors import OrbitError
 
 
-class _Waiter:
+class _Waiter(WrappedCall):
     """A queued attempt of the call ``owner``. ``member`` is the one that it is parked on, or being offered to."""
 
-    __slots__ = ("_queue", "call", "fields", "hash_key", "member", "owner", "wait_for_ready")
+    __slots__ = ("_queue", "member", "owner")
 
     def __init__(self, queue: CallQueue, owner: PooledCall, call: PendingCall) -> None:
         self.call = call
         self.owner = owner
         self.member = owner.member
-        self.fields = call.fields
-        self.hash_key = call.hash_key
         self.wait_for_ready = call.wait_for_ready
         self._queue = queue
-
-    @property
-    def stream(self) -> AttemptStream | None:
-        return self.call.stream
-
-    @property
-    def tried(self) -> Sequence[ClientConnection]:
-        return self.call.tried
 
     def begin(self, connection: ClientConnection) -> TransportStream | None:
         self._queue.withdraw(self.call)
