@@ -154,8 +154,12 @@ def transport_for(
     balancing = plan.balancing
     # Most channels have one server, and skip the per-call pick.
     if isinstance(balancing, PickFirst) and pool is None and resolve is None:
-        make = partial(Subchannel, name=target, settings=settings, random=random, observer=observer)
-        make = partial(make, max_connections=plan.max_connections)
+
+        def make(connector: Connector | None = None, **options: Any) -> Subchannel:
+            made = Subchannel(connector, name=target, settings=settings, random=random, observer=observer, **options)
+            made._set_max_connections(plan.max_connections)  # noqa: SLF001
+            return made
+
         if isinstance(resolver, FixedResolver):
             [endpoint, *more] = resolver.endpoints
             [address, *others] = endpoint.addresses

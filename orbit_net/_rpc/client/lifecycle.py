@@ -379,7 +379,7 @@ class Call:
         """Return a DEADLINE_EXCEEDED failure. If the call has no stream, the message gives the reason."""
         if self.stream is None:
             if self.state is not _BACKOFF:
-                self._stream_shortage = self._source.report_timeout(self)
+                self._stream_shortage = self._source._report_timeout(self)  # noqa: SLF001
             if self._stream_shortage is not None:
                 message = f"{message}; {self._stream_shortage}"
             elif (error := self._source.last_error) is not None:

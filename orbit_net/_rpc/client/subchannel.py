@@ -65,13 +65,11 @@ class Subchannel:
         attempt_delay: Seconds between the starts of raced attempts.
         observer: Called with the subchannel after each state change, and in READY when one of several connections
             stops being usable while it has open streams. Must not block.
-        max_connections: The limit on usable connections.
 
     Attributes:
         last_error: Why the last connection attempt failed; None after a success.
         counters: Traffic totals of the connections that have ended; None before the first.
         rested: Whether the last connection was closed by the idle timeout.
-        on_change: Called after a state change and whenever a stream may have become free, before the queue is served.
     """
 
     __slots__ = (
@@ -87,6 +85,7 @@ class Subchannel:
         "_failures",
         "_max_connections",
         "_name",
+        "_on_capacity",
         "_queue",
         "_random",
         "_route_connector",
@@ -101,7 +100,6 @@ class Subchannel:
         "counters",
         "last_error",
         "observers",
-        "on_change",
         "rested",
         "route",
         "routes",
@@ -124,9 +122,9 @@ class Subchannel:
         routes: Callable[[], Awaitable[Sequence[Route]]] | None = None,
         attempt_delay: float = 0.25,
         observer: Callable[[Subchannel], None] | None = None,
-        max_connections: int = 1,
     ) -> None:
-        self.on_change: Callable[[], None] | None = None
+        self._on_capacity: Callable[[], None] | None = None
+        """Called after a state change and whenever a stream may have become free, before the queue is served."""
         self.observers: tuple[Callable[[Subchannel], None], ...] = () if observer is None else (observer,)
         self.counters: Counters | None = None
         self.last_error: OrbitError | None = None
@@ -148,7 +146,7 @@ class Subchannel:
         self._backoff_earliest = 0.0
         self._current: ClientConnection | None = None
         self._extra: tuple[ClientConnection, ...] = ()  # usable, and younger than the current one
-        self._max_connections = max_connections
+        self._max_connections = 1
         self._route_connector = connector
         self._scaling: anyio.CancelScope | None = None
         self._scaling_error: OrbitError | None = None
@@ -184,16 +182,11 @@ class Subchannel:
     def _notify(self) -> None:
         for observer in self.observers:
             observer(self)
-        if self.on_change is not None:
-            self.on_change()
+        if self._on_capacity is not None:
+            self._on_capacity()
 
-    @property
-    def max_connections(self) -> int:
-        """The limit on usable connections. Lowering it closes none."""
-        return self._max_connections
-
-    @max_connections.setter
-    def max_connections(self, limit: int) -> None:
+    def _set_max_connections(self, limit: int) -> None:
+        """Set the limit on usable connections. Lowering it closes none."""
         self._max_connections = limit
         self._scale()
 
@@ -203,7 +196,7 @@ class Subchannel:
         return tuple(self._connections)
 
     @property
-    def usable_connections(self) -> tuple[ClientConnection, ...]:
+    def _usable_connections(self) -> tuple[ClientConnection, ...]:
         """The connections that take new calls, oldest first."""
         return () if self._current is None else (self._current, *self._extra)
 
@@ -211,7 +204,7 @@ class Subchannel:
     def capacity(self) -> int | None:
         """The server's limit on concurrent streams, summed over the usable connections; None without one."""
         if self._extra:
-            return sum(connection.capacity for connection in self.usable_connections)
+            return sum(connection.capacity for connection in self._usable_connections)
         return None if self._current is None else self._current.capacity
 
     @property
@@ -223,7 +216,7 @@ class Subchannel:
     def active(self) -> int:
         """The number of calls that are open on a usable connection or queued."""
         if self._extra:
-            return len(self._queue) + sum(connection.open_streams for connection in self.usable_connections)
+            return len(self._queue) + sum(connection.open_streams for connection in self._usable_connections)
         return len(self._queue) + (0 if self._current is None else self._current.open_streams)
 
     @property
@@ -281,11 +274,8 @@ class Subchannel:
             else:
                 self._serve_queue()
 
-    def offer(self, call: PendingCall) -> bool:
-        """Start ``call`` if a stream is free and no call is queued. Return whether it was started.
-
-        :meta private:
-        """
+    def _offer(self, call: PendingCall) -> bool:
+        """Start ``call`` if a stream is free and no call is queued. Return whether it was started."""
         if self._queue or (connection := self._oldest_free()) is None:
             return False
         call.begin(connection)
@@ -301,16 +291,13 @@ class Subchannel:
         """Remove ``call`` from the queue of calls that wait for an HTTP/2 stream, if it is there."""
         self._queue.pop(call, None)
 
-    def report_timeout(self, call: PendingCall) -> str | None:
-        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text.
-
-        :meta private:
-        """
+    def _report_timeout(self, call: PendingCall) -> str | None:
+        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
         if self._current is None or call not in self._queue:
             return None
         if self._shortage is None:
             self._shortage = StreamShortage(self._name, "ChannelSettings.max_connections_per_subchannel")
-        return self._shortage.report(self.usable_connections, self._max_connections, self._scaling_error)
+        return self._shortage.report(self._usable_connections, self._max_connections, self._scaling_error)
 
     def _serve_queue(self) -> None:
         while self._queue and (connection := self._oldest_free()) is not None:
@@ -451,8 +438,8 @@ class Subchannel:
         if current is not None and not current.usable:
             self._drop_unusable()
             return
-        if self.on_change is not None:
-            self.on_change()
+        if self._on_capacity is not None:
+            self._on_capacity()
         if self._queue:
             self._serve_queue()
 
@@ -464,7 +451,7 @@ class Subchannel:
 
     def _drop_unusable(self) -> None:
         """Stop using the connections that were lost or are draining. Those drain in their own tasks."""
-        before = self.usable_connections
+        before = self._usable_connections
         dropped = [connection for connection in before if not connection.usable]
         for connection in dropped:
             self._slow_keepalive(connection)
@@ -563,7 +550,7 @@ class Subchannel:
 
     def leave(self) -> None:
         """Drain the usable connections. Further calls use a new one."""
-        connections = self.usable_connections
+        connections = self._usable_connections
         self._forget_connections()
         for connection in connections:
             self._retire(connection)

@@ -88,7 +88,7 @@ class StreamSource(Protocol[Pending]):
     def withdraw(self, call: Pending) -> None:
         """Remove ``call`` from the queue, if it is there."""
 
-    def report_timeout(self, call: Pending) -> str | None:
+    def _report_timeout(self, call: Pending) -> str | None:
         """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
 
 
@@ -115,7 +115,7 @@ class _NoSource:
     def submit(self, call: Any) -> None:
         """Do nothing."""
 
-    withdraw = report_timeout = submit
+    withdraw = _report_timeout = submit
 
 
 NO_SOURCE: Final[StreamSource[Any]] = _NoSource()

@@ -212,7 +212,7 @@ class StreamQueues:
     def report_timeout(self, call: PendingCall) -> str | None:
         """Report the timeout of a call to the subchannel in whose queue it waits, if there is one."""
         queued = self._by_call.get(call)
-        return None if queued is None else queued.backend.subchannel.report_timeout(queued)
+        return None if queued is None else queued.backend.subchannel._report_timeout(queued)  # noqa: SLF001
 
     def recall(self, backend: Backend) -> list[PendingCall]:
         """Remove this balancer's calls from a backend's queue, and return them in order."""
@@ -228,7 +228,7 @@ def _pick_untried(call: PendingCall, backend: Backend, picker: Picker[Backend]) 
     """Try to pick a backend that no other attempt of the call uses. Fall back to the last pick."""
     for _ in range(_HEDGE_PICKS):
         # Pick again instead of scanning the backends, so that weights apply to hedges too.
-        if not any(connection in call.tried for connection in backend.subchannel.usable_connections):
+        if not any(connection in call.tried for connection in backend.subchannel._usable_connections):  # noqa: SLF001
             break
         backend = picker.pick(call) or backend
     return backend
@@ -236,7 +236,7 @@ def _pick_untried(call: PendingCall, backend: Backend, picker: Picker[Backend]) 
 
 def _has_free_stream(backend: Backend) -> bool:
     subchannel = backend.subchannel
-    return not subchannel.waiting and any(connection.can_open for connection in subchannel.usable_connections)
+    return not subchannel.waiting and any(connection.can_open for connection in subchannel._usable_connections)  # noqa: SLF001
 
 
 _EAGER_REBUILD_LIMIT = 256
@@ -251,7 +251,7 @@ class Balancer:
     Resolution starts with the first call or :meth:`connect`; ``error`` holds its last failure. ``plan`` applies until
     the first result. ``configure`` then receives each result's service config, or None, and returns the new plan.
     ``context_for`` returns the context for internal calls on a subchannel. ``observer`` is called after each change of
-    ``state`` and must not block. ``on_change`` is as for a subchannel, and must be set before the first resolution.
+    ``state`` and must not block. ``_on_capacity`` is as for a subchannel, and must be set before the first resolution.
     """
 
     def __init__(
@@ -271,7 +271,7 @@ class Balancer:
     ) -> None:
         self.state = Connectivity.IDLE
         self.error: OrbitError | None = None
-        self.on_change: Callable[[], None] | None = None
+        self._on_capacity: Callable[[], None] | None = None
         self.plan = plan
         self.policy: Policy[Backend] = policy_for(plan.balancing, random)
         self._target = target
@@ -350,8 +350,8 @@ class Balancer:
         self._notify()
 
     def _notify(self) -> None:
-        if self.on_change is not None:
-            self.on_change()
+        if self._on_capacity is not None:
+            self._on_capacity()
 
     async def wait_idle(self) -> None:
         """Wait until the balancer's unshared connections have ended."""
@@ -390,7 +390,7 @@ class Balancer:
             backend = _pick_untried(call, backend, self)
         self._stream_queues.hand(call, backend)
 
-    def offer(self, call: PendingCall) -> bool:
+    def _offer(self, call: PendingCall) -> bool:
         """Start ``call`` if a stream is free for it. Return whether it was started.
 
         If the picked backend is full, another is used, unless the call's key determines the backend.
@@ -461,7 +461,7 @@ class Balancer:
         self._pick_queue.withdraw(call)
         self._stream_queues.withdraw(call)
 
-    def report_timeout(self, call: PendingCall) -> str | None:
+    def _report_timeout(self, call: PendingCall) -> str | None:
         """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
         return self._stream_queues.report_timeout(call)
 
@@ -581,8 +581,8 @@ class Balancer:
         for backend in dropped:
             self._release(backend)
         for backend in backends:
-            if self.on_change is not None:
-                backend.subchannel.on_change = self.on_change
+            if self._on_capacity is not None:
+                backend.subchannel._on_capacity = self._on_capacity  # noqa: SLF001
             if backend.state is Connectivity.IDLE and backend.subchannel.state is Connectivity.READY:
                 # Already connected by another channel or the previous policy, so no state change will start the health
                 # check.

@@ -94,7 +94,7 @@ class SubchannelPool(Openable):
         """Set one user's limit on a subchannel's connections. The largest limit applies (gRFC A105)."""
         users = self._users[key]
         users[observer] = limit
-        self._by_key[key].max_connections = max(users.values())
+        self._by_key[key]._set_max_connections(max(users.values()))  # noqa: SLF001
 
     def give_back(self, key: Hashable, observer: Callable[[Subchannel], None]) -> None:
         """Release a reference to the shared subchannel for ``key``. After the last one, it drains and closes."""
@@ -102,7 +102,7 @@ class SubchannelPool(Openable):
         subchannel.observers = tuple(one for one in subchannel.observers if one != observer)
         del self._users[key][observer]
         if self._users[key]:
-            subchannel.max_connections = max(self._users[key].values())
+            subchannel._set_max_connections(max(self._users[key].values()))  # noqa: SLF001
         else:
             del self._by_key[key], self._users[key]
             # Track it until it has drained, so that wait_idle() covers it.

@@ -83,7 +83,7 @@ class CallQueue:
         if self.waiting.get(call) not in self._unparked:
             return None
         transports = [member.channel.transport for member in self._endpoint.usable()]
-        connections = [each for one in transports for sub in one.subchannels for each in sub.usable_connections]
+        connections = [each for one in transports for sub in one.subchannels for each in sub._usable_connections]  # noqa: SLF001
         full = [connection for connection in connections if not connection.can_open]
         error = next((one.last_error for one in transports if one.last_error is not None), None)
         limit = self._endpoint.context.config.max_connections_per_endpoint
@@ -128,7 +128,7 @@ class CallQueue:
     def _offer(self, waiter: _Waiter, connected: list[Member]) -> bool:
         for member in connected:
             waiter.member = member
-            if member.channel.transport.offer(waiter):
+            if member.channel.transport._offer(waiter):  # noqa: SLF001
                 return True
         return False
 

@@ -193,7 +193,7 @@ class Endpoint:
         channel = context.make_channel(self.name)
         # A call may be created on one member and run on another, so its timers must outlive both.
         channel.context = replace(channel.context, timers=context.timers)
-        channel.transport.on_change = self.queue.serve
+        channel.transport._on_capacity = self.queue.serve  # noqa: SLF001
         channel.attach(context.tasks)
         member = Member(channel, context.clock())
         self.members.append(member)

@@ -91,14 +91,14 @@ class PooledCall:
             assert endpoint.breaker is not None
             if endpoint.breaker.state is BreakerState.HALF_OPEN:
                 endpoint.probes[self] = call
-        if endpoint.queue.waiting or not self.member.channel.transport.offer(call):
+        if endpoint.queue.waiting or not self.member.channel.transport._offer(call):  # noqa: SLF001
             endpoint.queue.add(self, call)
 
     def withdraw(self, call: PendingCall) -> None:
         """Remove an attempt from the queue, if it is there."""
         self._endpoint.queue.withdraw(call)
 
-    def report_timeout(self, call: PendingCall) -> str | None:
+    def _report_timeout(self, call: PendingCall) -> str | None:
         """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
         shortage = self._endpoint.queue.report_timeout(call)
         self._starved = shortage is not None

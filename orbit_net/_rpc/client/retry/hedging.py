@@ -404,10 +404,10 @@ class HedgedCall:
             return
         self._wake_receiver()  # with no attempt in flight, there is no stream whose failure would wake it
 
-    def report_timeout(self, call: Call) -> str | None:
+    def _report_timeout(self, call: Call) -> str | None:
         """Report the timeout for the first attempt that waits for a stream, if there is one."""
         waiting = next((attempt for attempt in self._attempts if attempt.waiting), None)
-        return None if waiting is None else self._transport.report_timeout(waiting)
+        return None if waiting is None else self._transport._report_timeout(waiting)  # noqa: SLF001
 
     # --- attempts --------------------------------------------------------------------------------
 
