@@ -14,6 +14,12 @@ if TYPE_CHECKING:
     from betterproto2 import FieldMetadata
 
 
+SCALAR_NAMES: Final = {
+    **dict(enumerate(("double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string"), 1)),
+    **dict(enumerate(("bytes", "uint32", "enum", "sfixed32", "sfixed64", "sint32", "sint64"), 12)),
+}
+"""The names of ``FieldDescriptorProto.Type``, by number, without group (10) and message (11)."""
+
 VARINT: Final = frozenset({"int32", "int64", "uint32", "uint64", "sint32", "sint64", "bool", "enum"})
 """Scalars that travel as varints (wire type 0)."""
 

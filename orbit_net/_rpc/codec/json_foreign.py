@@ -13,15 +13,11 @@ from typing import Any, Final
 
 from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.failures import UnknownFieldError, UnknownTypeError
+from orbit_net._rpc.codec.fields import SCALAR_NAMES
 from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
 from orbit_net._rpc.codec.pool import SPECIAL
 
-SCALAR_NAMES: Final = {
-    **dict(enumerate(("double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string"), 1)),
-    **dict(enumerate(("bytes", "uint32", "enum", "sfixed32", "sfixed64", "sint32", "sint64"), 12)),
-}
-"""The names of ``FieldDescriptorProto.Type``, by number."""
 _SPECIAL: Final = {f"google.protobuf.{name}": name for name in SPECIAL}
 _NULLABLE: Final = ("google.protobuf.Value", "google.protobuf.NullValue")
 _VALUE_FIELDS: Final = (

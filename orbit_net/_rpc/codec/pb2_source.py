@@ -11,17 +11,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.decoder import read_entry, read_in_order, read_packed, read_rest, read_value, write_entry
 from orbit_net._rpc.codec.encoder import write_map, write_repeated, write_value
-from orbit_net._rpc.codec.fields import Field, Kind
+from orbit_net._rpc.codec.fields import SCALAR_NAMES, Field, Kind
 
 if TYPE_CHECKING:
     from orbit_net._rpc.codec.decoder import Cases
     from orbit_net._rpc.codec.source import Source
 
-_TYPES: Final = (
-    *("", "double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string", "group", "message"),
-    *("bytes", "uint32", "int32", "sfixed32", "sfixed64", "sint32", "sint64"),
-)
-"""The types by their number in descriptor.proto. Enum values are plain numbers."""
 _FLOATS: Final = ("float", "double")
 _DELEGATE: Final = "delegate(message, data, start, position, depth)"
 _BLOCK: Final = 16
@@ -55,10 +50,12 @@ def _field(declared: Any) -> Field:
 
 
 def _kind(declared: Any) -> Kind:
-    """Return the kind of a value. For a closed enum, ``cls`` is the set of its numbers."""
-    if declared.enum_type and declared.enum_type.is_closed:
-        return Kind("int32", frozenset(declared.enum_type.values_by_number))
-    return Kind(_TYPES[declared.type], declared.message_type and declared.message_type._concrete_class)
+    """Return the kind of a value. Enum values are plain numbers; for a closed enum, ``cls`` is the set of them."""
+    if enum := declared.enum_type:
+        return Kind("int32", frozenset(enum.values_by_number) if enum.is_closed else None)
+    if declared.message_type:
+        return Kind("message", declared.message_type._concrete_class)
+    return Kind(SCALAR_NAMES[declared.type], None)
 
 
 def write_decoder(source: Source, fields: list[Field], cls: Any, methods: dict[str, Any]) -> None:

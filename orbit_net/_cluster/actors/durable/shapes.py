@@ -28,8 +28,7 @@ from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.durable.classes import is_message, required_keys, stored_names, without_aliases
 from orbit_net._cluster.actors.durable.scalars import SCALARS
 from orbit_net._cluster.actors.durable.schema import state_type_of
-from orbit_net._rpc.codec.fields import fields_of
-from orbit_net._rpc.codec.json_foreign import SCALAR_NAMES
+from orbit_net._rpc.codec.fields import SCALAR_NAMES, fields_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.message import WellKnownBase
 

@@ -12,7 +12,7 @@ from orbit_net._rpc.codec.descriptor import (
     MethodDescriptor,
     MethodOptions,
 )
-from orbit_net._rpc.codec.fields import camel_case
+from orbit_net._rpc.codec.fields import SCALAR_NAMES, camel_case
 from orbit_net._rpc.codec.pool import SPECIAL
 
 if TYPE_CHECKING:
@@ -22,10 +22,7 @@ if TYPE_CHECKING:
 
 WELL_KNOWN: Final = "google.protobuf."
 
-_TYPES: Final = (
-    *("", "double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string", "message", "message"),
-    *("bytes", "uint32", "enum", "sfixed32", "sfixed64", "sint32", "sint64"),
-)
+_TYPES: Final = {0: "", 10: "message", 11: "message", **SCALAR_NAMES}
 """The names of ``FieldDescriptorProto.Type``, by number. A group counts as a message."""
 _BEHAVIORS: Final = (
     *("OPTIONAL", "REQUIRED", "OUTPUT_ONLY", "INPUT_ONLY", "IMMUTABLE", "UNORDERED_LIST", "NON_EMPTY_DEFAULT"),
