@@ -6,6 +6,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))  # this tree's compiler: an installed one may be older
 
+from orbit_net._rpc.codec.pool import WELL_KNOWN_FILES  # noqa: E402
 from orbit_net.cli import main  # noqa: E402
 from orbit_net.compiler.frontend import read_files  # noqa: E402
 from orbit_net.compiler.frontend.wire import delimited  # noqa: E402
@@ -17,8 +18,8 @@ LIBRARY = ROOT / "docs" / "examples" / "library"
 CHAT = ROOT / "docs" / "examples" / "chat"
 CODEC = ROOT / "tests" / "rpc/codec" / "protos"
 CODEC_OUT = ROOT / "tests" / "support" / "everything"
-WELL_KNOWN = [f"google/protobuf/{name}.proto" for name in ("api", "empty", "field_mask", "struct")]
-"""With those that they and our protos import, these are all the well-known types. ``Any`` falls back on them."""
+WELL_KNOWN = [f"google/protobuf/{name}.proto" for name in WELL_KNOWN_FILES]
+"""``Any`` falls back on their generated classes."""
 
 
 def _generate(protos: Path, out: Path, *options: str) -> int:

@@ -26,6 +26,9 @@ SPECIAL: Final = frozenset(
 )
 """The well-known types that have a JSON form of their own."""
 
+WELL_KNOWN_FILES: Final = ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers", "type", "api")
+"""The files in ``google/protobuf`` that, with their imports, declare all the well-known types."""
+
 _EXTENSIONS: Final = "_orbit_net_extensions"
 
 

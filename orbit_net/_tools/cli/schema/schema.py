@@ -11,6 +11,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto  # type: ignore[i
 from google.protobuf.descriptor_pool import DescriptorPool  # type: ignore[import-untyped]
 from google.protobuf.message_factory import GetMessageClass  # type: ignore[import-untyped]
 
+from orbit_net._rpc.codec.pool import WELL_KNOWN_FILES
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema.symbols import Symbol, symbols_of
 
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 _HOMES: Final = {
-    "google.protobuf": ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers", "type", "api"),
+    "google.protobuf": WELL_KNOWN_FILES,
     "google.rpc": ("error_details", "status", "code", "http"),
 }
 """The files of each package."""
