@@ -7,14 +7,17 @@ from random import Random
 
 import anyio
 import pytest
+from grpclib import GRPCError
 
 from orbit_net._base.aio.backend import resume_now
 from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2.header_block import HeaderBlock
 from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderEncoder, HeaderTemplate, list_size
 from orbit_net._rpc.server.request import metadata_of, read_request
+from orbit_net._rpc.server.web import dispatcher, http1, plain, protocols, responses
 from orbit_net._rpc.server.web.http1 import HeadCache
 from orbit_net.server import ServerSettings, current_call
+from orbit_net.status import Status
 from support.echo import Echo
 from support.memory import in_memory
 from support.settle import until
@@ -97,6 +100,47 @@ async def test_http1_responses_are_the_same_with_and_without_the_request_header_
     monkeypatch.setattr(HeadCache, "find", lambda *_: None)
     assert cached == await responses()
     assert [status for status, _ in cached if status in (200, 431)] == [200] * 8 + [431, 200]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transport", ["http1", "http2", "asgi"])
+async def test_responses_are_the_same_with_and_without_the_cached_heads(transport, monkeypatch):
+    async def hook(call):
+        if "status" in call.metadata:
+            call.http.status = int(call.metadata["status"])
+        if "header" in call.metadata:
+            call.http.add_header(call.metadata["header"], "private")
+        if "fail" in call.metadata:
+            raise GRPCError(Status[call.metadata["fail"]], "failed")
+
+    message = b"\0\0\0\0\2{}"
+    calls = [
+        ("Write", "application/json", b"{}"),
+        ("Write", "application/proto", b""),
+        ("Write", "application/grpc-web+json", message),
+        ("Write", "text/plain", b""),
+        ("Repeat", "application/connect+json", message),
+        ("Unknown", "application/json", b"{}"),
+    ]
+    extras = [{}, {"status": "201"}, {"header": "cache-control"}, {"fail": "NOT_FOUND"}, {"fail": "UNAUTHENTICATED"}]
+    requests = [(name, body, {"content-type": kind, **extra}) for name, kind, body in calls for extra in extras] * 2
+    Random(1).shuffle(requests)
+
+    async def replies():
+        async with web_client(transport, Notes(hook)) as client:
+            seen = [await client.post(*request) for request in requests]
+        for response in seen:
+            response.headers.pop("date", None)
+        return seen
+
+    cached = await replies()
+    for module in dispatcher, plain, protocols:
+        monkeypatch.setattr(module, "head_template", responses.head_template.__wrapped__)
+    monkeypatch.setattr(responses, "_variant", responses._variant.__wrapped__)
+    monkeypatch.setattr(http1, "_constant_head", http1._constant_head.__wrapped__)
+    assert cached == await replies()
+    assert {response.status for response in cached} >= {200, 201, 401, 404, 415}
+    assert any(response.headers.get("cache-control") == "private" for response in cached)
 
 
 @pytest.mark.parametrize("ending", ["send", "throw", "close"])

@@ -2,7 +2,8 @@
 
 import pytest
 
-from orbit_net._tools.cli.application import command_first
+from orbit_net._tools.cli.application import _SWITCHES, COMMANDS, command_first
+from orbit_net._tools.cli.command_group import _loaded, _outline
 from orbit_net.cli import main
 from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.sync import Server
@@ -26,6 +27,22 @@ def test_options_and_a_bare_port_may_precede_the_command(foreign, capsys, line, 
 def test_cli_moves_leading_options_after_the_subcommand_and_before_the_double_dash():
     given = ["-plaintext", "kv", "put", ":1", "--", "-json"]
     assert command_first(given) == ["kv", "put", ":1", "-plaintext", "--", "-json"]
+
+
+@pytest.mark.slow
+def test_table_of_switches_agrees_with_the_options_of_the_commands():
+    grpcurl_flags, with_value = set(), set()
+    for name, entry in COMMANDS.items():
+        group = _outline(name) if entry.is_plain else _loaded(name)
+        for command in getattr(group, "commands", {name: group}).values():
+            for option in command.params:
+                names = {spelling.lstrip("-") for spelling in option.opts if spelling.startswith("-")}
+                if not getattr(option, "is_flag", False):
+                    with_value |= names
+                elif name in ("call", "describe", "health", "list"):
+                    grpcurl_flags |= names
+    assert grpcurl_flags | {"vv", "format-error", "use-reflection"} == _SWITCHES
+    assert not with_value & _SWITCHES
 
 
 def test_misspelled_command_is_not_taken_for_a_target(capsys):
