@@ -21,7 +21,7 @@ import anyio
 from orbit_net._base.aio.alarm import PeriodicAlarm
 from orbit_net._rpc.client.balancer.backend import Backends
 from orbit_net._rpc.client.balancer.config import OutlierDetection, PickFirst, picking_policy
-from orbit_net._rpc.client.balancer.policies.registry import policy_for
+from orbit_net._rpc.client.balancer.policies.builtin import policy_for
 from orbit_net._rpc.client.balancer.server_watch import ServerWatch
 from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
 from orbit_net._rpc.client.connectivity import Connectivity

@@ -10,12 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_net._rpc.client.balancer import LeastRequest, PickFirst, RingHash, WeightedRoundRobin
-from orbit_net._rpc.client.balancer.aggregate import aggregate, aggregate_ring
-from orbit_net._rpc.client.balancer.policies.least_request import least_busy
-from orbit_net._rpc.client.balancer.policies.registry import policy_for
-from orbit_net._rpc.client.balancer.policies.ring_hash import Ring, xxh64
-from orbit_net._rpc.client.balancer.policies.round_robin import Cycle
-from orbit_net._rpc.client.balancer.policies.weighted_round_robin import EdfScheduler, usable
+from orbit_net._rpc.client.balancer.policies.builtin import Cycle, EdfScheduler, least_busy, policy_for, usable
+from orbit_net._rpc.client.balancer.policies.policy import aggregate
+from orbit_net._rpc.client.balancer.policies.ring_hash import Ring, aggregate_ring, xxh64
 from orbit_net._rpc.client.balancer.reported_weight import ReportedWeight
 from orbit_net._rpc.transport.happy_eyeballs import HappyEyeballs, interleave, race
 from orbit_net.client import Connectivity, ResolvedEndpoint

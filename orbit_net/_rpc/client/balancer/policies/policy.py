@@ -12,13 +12,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from orbit_net._rpc.client.balancer.aggregate import aggregate
+from orbit_net._rpc.client.connectivity import Connectivity
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from orbit_net._rpc.client.balancer.reported_weight import ReportedWeight
-    from orbit_net._rpc.client.connectivity import Connectivity
     from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
     from orbit_net._rpc.http2.header_block import Field
 
@@ -102,3 +101,11 @@ class Policy(Protocol[CandidateT]):
     def aggregate(self, counts: Mapping[Connectivity, int]) -> Connectivity:
         """Return the channel's state from the number of backends in each state."""
         return aggregate(counts)
+
+
+def aggregate(counts: Mapping[Connectivity, int]) -> Connectivity:
+    """Return the best state that any backend is in; TRANSIENT_FAILURE if there are none (gRPC *load-balancing*)."""
+    for state in (Connectivity.READY, Connectivity.CONNECTING, Connectivity.IDLE):
+        if counts.get(state):
+            return state
+    return Connectivity.TRANSIENT_FAILURE

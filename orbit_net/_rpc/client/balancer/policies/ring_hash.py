@@ -12,7 +12,6 @@ from bisect import bisect_left
 from itertools import chain
 from typing import TYPE_CHECKING, Final, Generic
 
-from orbit_net._rpc.client.balancer.aggregate import aggregate_ring
 from orbit_net._rpc.client.balancer.policies.policy import CandidateT, Policy
 from orbit_net._rpc.client.connectivity import Connectivity
 
@@ -181,6 +180,19 @@ class RingHashPicker(Generic[CandidateT]):
             if values:
                 return xxh64(b",".join(values))
         return None
+
+
+def aggregate_ring(counts: Mapping[Connectivity, int]) -> Connectivity:
+    """Return the state for ring hash, where two failing backends and none READY are a failure (gRFC A42)."""
+    failing, connecting = counts.get(Connectivity.TRANSIENT_FAILURE, 0), counts.get(Connectivity.CONNECTING, 0)
+    if counts.get(Connectivity.READY):
+        return Connectivity.READY
+    if failing >= 2:
+        return Connectivity.TRANSIENT_FAILURE
+    # One failure among several backends is not yet the channel's, since picks skip that backend.
+    if connecting or (failing == 1 and sum(counts.values()) > 1):
+        return Connectivity.CONNECTING
+    return Connectivity.IDLE if counts.get(Connectivity.IDLE) else Connectivity.TRANSIENT_FAILURE
 
 
 class RingHashPolicy(Policy[CandidateT]):
