@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar
 
 import anyio
@@ -11,7 +12,8 @@ from grpclib.exceptions import GRPCError
 from h2.errors import ErrorCodes
 from multidict import MultiDictProxy
 
-from orbit_net._base.aio.backend import is_loop_shutdown
+from orbit_net._base.aio.backend import current_backend, is_loop_shutdown
+from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import is_silent, reraise_fatal
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._rpc.http2 import compression as codings
@@ -19,7 +21,6 @@ from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net._rpc.interceptor import Hooked
 from orbit_net._rpc.senders import Senders
-from orbit_net._rpc.server.offers import Offers
 from orbit_net._rpc.server.response import (
     NO_FIELDS,
     OK_TRAILERS,
@@ -31,7 +32,7 @@ from orbit_net.errors import EncodeError, LocalProtocolError, MessageTypeError
 from orbit_net.status import Status, status_in
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.metadata import MetadataLike, MetadataValue
@@ -526,3 +527,58 @@ class Responder(Hooked, Generic[Reply]):
             reraise_fatal(error)
             _log.exception("failed to build the load report for %s", self.method)
             return None
+
+
+class Offers:
+    """The messages of ``send_nowait`` that still have to pass the call's async hooks.
+
+    A task of its own passes them to ``send(message, compress)`` in order. ``size`` is their encoded size in bytes,
+    which the caller bounds. An exception of ``send`` goes to ``fail``.
+    """
+
+    __slots__ = ("_emptied", "_fail", "_messages", "_scope", "_send", "_task", "size")
+
+    def __init__(
+        self, send: Callable[[Any, bool], Awaitable[None]], fail: Callable[[BaseException], Awaitable[None]]
+    ) -> None:
+        self.size = 0
+        self._send = send
+        self._fail = fail
+        self._messages: deque[tuple[Any, bool, int]] = deque()
+        self._emptied = Signal()
+        self._scope: anyio.CancelScope | None = None
+        self._task: object = None
+
+    def add(self, message: Any, size: int, *, compress: bool) -> None:
+        """Queue a message of ``size`` bytes. Does not block."""
+        self._messages.append((message, compress, size))
+        self.size += size
+        if self._scope is None:
+            self._scope = anyio.CancelScope()
+            self._task = current_backend().spawn(self._run, self._scope)
+
+    async def _run(self, scope: anyio.CancelScope) -> None:
+        try:
+            with scope:
+                try:
+                    while self._messages:
+                        message, compress, size = self._messages.popleft()
+                        await self._send(message, compress)
+                        self.size -= size
+                except Exception as error:  # noqa: BLE001 - user code, with no caller to raise it to
+                    await self._fail(error)
+        finally:
+            self._messages.clear()
+            self.size, self._scope = 0, None
+            self._emptied.set()
+
+    async def wait_sent(self) -> None:
+        """Wait until no message is left."""
+        while self._scope is not None:
+            await self._emptied.wait()
+
+    def close(self) -> None:
+        """Discard the remaining messages, because the call has ended."""
+        self._messages.clear()
+        if self._scope is not None:
+            self._scope.cancel()

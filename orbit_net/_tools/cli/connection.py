@@ -2,6 +2,7 @@
 
 import os
 import re
+import ssl
 from base64 import b64decode
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -152,7 +153,16 @@ def _credentials(target: str, options: ConnectionOptions) -> "TlsConfig | Creden
     )
     if not options.insecure:
         return config
-    from orbit_net._tools.cli.insecure_tls import UncheckedCredentials  # noqa: PLC0415 - slow import
+    from orbit_net._rpc.transport.credentials import Credentials  # noqa: PLC0415 - slow import
+
+    class UncheckedCredentials(Credentials):
+        """Accepts any server certificate. Only the command line offers this; the library has no such switch."""
+
+        def _build(self) -> ssl.SSLContext:
+            context = super()._build()
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+            return context
 
     return UncheckedCredentials.for_client(config)
 

@@ -20,8 +20,7 @@ from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._rpc.client.pool.breaker import BreakerPolicy
 from orbit_net._rpc.client.pool.config import TransportConfig
-from orbit_net._rpc.client.pool.context import PoolContext
-from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint
+from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint, PoolContext
 from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
 from orbit_net._rpc.client.pool.stats import PoolStats
 from orbit_net._rpc.client.resolver import resolver_for

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.client.channel import Channel
-    from orbit_net._rpc.client.pool.breaker import BreakerState
-    from orbit_net._rpc.client.pool.context import PoolContext
+    from orbit_net._rpc.client.pool.breaker import BreakerPolicy, BreakerState
+    from orbit_net._rpc.client.pool.config import TransportConfig
     from orbit_net._rpc.client.pool.pooled_connection import PooledCall
     from orbit_net._rpc.client.transport import PendingCall
-
+    from orbit_net._rpc.transport.timers import Timers
 
 _UNKNOWN_CAPACITY: Final = 100
 """The stream limit that is assumed until one connection knows it. Otherwise each early call would open a connection."""
@@ -41,6 +41,23 @@ MAX_UNUSED: Final = 600.0
 """Seconds after the last call at which probing stops: the endpoint may be gone for good."""
 _SLACK: Final = 1.0
 """Seconds that a probe waits in addition to the connect timeout."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PoolContext:
+    """The state that all endpoints of a pool share.
+
+    ``tally`` counts the calls of the whole pool. Channels from ``make_channel`` run in ``tasks`` until ``is_closed``.
+    """
+
+    config: TransportConfig
+    breaker: BreakerPolicy | None
+    tally: CallStats
+    clock: Callable[[], float]
+    timers: Timers
+    tasks: Tasks
+    make_channel: Callable[[str], Channel]
+    is_closed: Callable[[], bool]
 
 
 class Member:

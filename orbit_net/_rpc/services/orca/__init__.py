@@ -1,1 +1,0 @@
-"""Backend load reports (ORCA, gRFC A51)."""
