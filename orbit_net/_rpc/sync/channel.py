@@ -17,11 +17,12 @@ from orbit_net._rpc.transport.proxy import ENVIRONMENT
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-    from orbit_net._rpc.client.balancer import Balancing
+    from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net._rpc.client.config.service_config import ServiceConfig
     from orbit_net._rpc.client.connectivity import Connectivity
     from orbit_net._rpc.client.interceptors import OutgoingCall
-    from orbit_net._rpc.client.resolver import Resolver, ResolveSettings
+    from orbit_net._rpc.client.resolver.resolution import Resolver
+    from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.client.web.settings import WebProtocol
     from orbit_net._rpc.codec.codec import AnyCodec

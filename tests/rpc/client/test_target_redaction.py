@@ -5,7 +5,8 @@ import traceback
 
 import pytest
 
-from orbit_net._rpc.client.resolver import FixedResolver, ResolvedEndpoint
+from orbit_net._rpc.client.resolver.registry import FixedResolver
+from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net.client import Channel, ConnectionPool, register_resolver, unregister_resolver
 from orbit_net.errors import ConfigurationError, NetworkError, RpcError

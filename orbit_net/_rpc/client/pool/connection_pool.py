@@ -23,7 +23,7 @@ from orbit_net._rpc.client.pool.config import TransportConfig
 from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint, PoolContext
 from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
 from orbit_net._rpc.client.pool.stats import PoolStats
-from orbit_net._rpc.client.resolver import resolver_for
+from orbit_net._rpc.client.resolver.registry import resolver_for
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError

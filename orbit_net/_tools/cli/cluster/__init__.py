@@ -4,8 +4,7 @@ Only ``picture`` and ``keyboard`` use the terminal, and only ``watch`` uses the 
 """
 
 from orbit_net._tools.cli.cluster.node_list import NodeList
-from orbit_net._tools.cli.cluster.node_status import LastReports
 from orbit_net._tools.cli.cluster.table import Screen
 from orbit_net._tools.cli.cluster.view import View
 
-__all__ = ["LastReports", "NodeList", "Screen", "View"]
+__all__ = ["NodeList", "Screen", "View"]

@@ -1,9 +1,9 @@
 """Protobuf descriptors and dynamic messages, for commands that work without generated code.
 
-Descriptors come from server reflection (``reflection``) or from files (``files``); ``known_files`` adds Google's common
-protos. ``symbols`` indexes their names, ``schema`` looks names up and builds message classes, ``method`` describes a
-method, and ``message_formats`` parses and prints messages. ``proto_text`` prints declarations in ``.proto`` syntax,
-``template`` builds JSON templates, and ``options`` has the command-line options.
+Descriptors come from server reflection (``reflection``) or from files, as the command line's ``options`` choose.
+``symbols`` indexes their names, ``schema`` looks names up and builds message classes, ``method`` describes a method,
+and ``message_formats`` parses and prints messages. ``proto_text`` prints declarations in ``.proto`` syntax, and
+``template`` builds JSON templates.
 """
 
 from orbit_net._tools.cli.schema.method import DescribedMethod, find_method

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_net._rpc.client.balancer import FailurePercentage, OutlierDetection, SuccessRate
 from orbit_net._rpc.client.balancer.backend import Backend
+from orbit_net._rpc.client.balancer.config import FailurePercentage, OutlierDetection, SuccessRate
 from orbit_net._rpc.client.balancer.outlier_detection import Outliers
 from orbit_net._rpc.http2 import HeaderBlock
 from orbit_net.client import ResolvedEndpoint

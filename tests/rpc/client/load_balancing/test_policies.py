@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit_net._rpc.client.balancer import LeastRequest, PickFirst, RingHash, WeightedRoundRobin
+from orbit_net._rpc.client.balancer.config import LeastRequest, PickFirst, RingHash, WeightedRoundRobin
 from orbit_net._rpc.client.balancer.policies.builtin import Cycle, EdfScheduler, least_busy, policy_for, usable
 from orbit_net._rpc.client.balancer.policies.policy import aggregate
 from orbit_net._rpc.client.balancer.policies.ring_hash import Ring, aggregate_ring, xxh64

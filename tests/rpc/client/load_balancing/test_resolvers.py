@@ -6,7 +6,7 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net._rpc.client.resolver import DnsResolver, FixedResolver, resolver_for
+from orbit_net._rpc.client.resolver.registry import DnsResolver, FixedResolver, resolver_for
 from orbit_net._rpc.client.resolver.resolver_wrapper import resolver_error
 from orbit_net._rpc.client.resolver.schedule import ResolveSchedule
 from orbit_net._rpc.client.subchannel import Subchannel
