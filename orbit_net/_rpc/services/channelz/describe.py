@@ -65,7 +65,7 @@ def subchannel_message(entry: SubchannelEntry, subchannel: Subchannel) -> v1.Sub
             calls_succeeded=_succeeded(counters, active),
             calls_failed=counters.failed + counters.refused,
             last_call_started_timestamp=_time(counters.opened_at),
-            max_connections_per_subchannel=subchannel.max_connections,
+            max_connections_per_subchannel=subchannel._max_connections,  # noqa: SLF001 - not public
         ),
         socket_ref=[socket_ref(id_, connection) for id_, connection in connections],
     )
