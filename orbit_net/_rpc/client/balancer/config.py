@@ -7,26 +7,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Seconds, instance, invalid_argument, number, seconds, settle, whole, wholes
-from orbit_net._rpc.client.balancer.pick_first import PickFirst
+from orbit_net._rpc.client.balancer.pick_first import PickFirst as PickFirst
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-
-__all__ = [
-    "MAX_RING_SIZE",
-    "Balancing",
-    "FailurePercentage",
-    "LeastRequest",
-    "OutlierDetection",
-    "PickFirst",
-    "RingHash",
-    "RoundRobin",
-    "SuccessRate",
-    "WeightedRoundRobin",
-    "balancing_of",
-    "check_balancing",
-    "picking_policy",
-]
 
 MAX_RING_SIZE: Final = 8_388_608
 """The largest ring size that gRFC A42 allows."""

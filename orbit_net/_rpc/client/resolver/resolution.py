@@ -10,8 +10,6 @@ from orbit_net._base.public import set_module
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from orbit_net._rpc.client.config.service_config import ServiceConfig
     from orbit_net._rpc.transport.address import Address
 
@@ -67,6 +65,9 @@ class Resolver(Protocol):
     If a resolver raises, it is retried with backoff. Calls that have no backend meanwhile fail with UNAVAILABLE, unless
     they are wait-for-ready. An :class:`RpcError` keeps its status, except that codes reserved for applications become
     INTERNAL (gRFC A54).
+
+    A resolver may also have a method ``watch(changed)``. It then calls ``changed()`` whenever the result of
+    :meth:`resolve` changes, and ``watch`` returns a function that stops this.
     """
 
     @property
@@ -75,10 +76,3 @@ class Resolver(Protocol):
 
     async def resolve(self) -> Resolution:
         """Return the current endpoints. May be cancelled, and is never called concurrently."""
-
-
-class PushingResolver(Resolver, Protocol):
-    """A resolver that notifies the channel of changes."""
-
-    def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Call ``changed()`` whenever the result of :meth:`resolve` changes. Return a function that stops this."""

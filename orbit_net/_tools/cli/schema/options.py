@@ -13,8 +13,6 @@ from orbit_net._tools.cli.schema.schema import Schema
 from orbit_net._tools.cli.schema.symbols import symbols_of
 from orbit_net.client import CallOptions, Channel
 
-__all__ = ["DescriptorFiles", "read_protos", "read_protosets"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SchemaOptions:
