@@ -13,7 +13,6 @@ from orbit_net._rpc.server.web.settings import WebSettings, is_closed
 
 from .comments import comments_by_name
 from .errors import CompileError, Mistake
-from .frontend import read_files
 from .frontend.writer import serialize
 
 if TYPE_CHECKING:
@@ -25,12 +24,11 @@ if TYPE_CHECKING:
     from .inputs import Inputs
 
 
-def openapi_text(inputs: Inputs, patch: Path | None = None) -> str:
+def openapi_text(inputs: Inputs, parsed: list[File], patch: Path | None = None) -> str:
     """Return the document as JSON, changed by the merge patch in the file ``patch``.
 
     Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation. Hidden routes are left out.
     """
-    parsed = read_files(inputs)
     schema, methods = _described(inputs, parsed)
     schema.comments = comments_by_name(parsed)
     bindings, errors, _ = bindings_of(schema, methods)
@@ -40,9 +38,9 @@ def openapi_text(inputs: Inputs, patch: Path | None = None) -> str:
     return json.dumps(written, indent=2, ensure_ascii=False) + "\n"
 
 
-def route_errors(inputs: Inputs) -> list[str]:
+def route_errors(inputs: Inputs, parsed: list[File]) -> list[str]:
     """Return a message for each route that a server would ignore: it is invalid, or cannot be told from another."""
-    _, errors, hidden = bindings_of(*_described(inputs, read_files(inputs)))
+    _, errors, hidden = bindings_of(*_described(inputs, parsed))
     return errors + hidden
 
 

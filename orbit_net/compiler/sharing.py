@@ -36,12 +36,15 @@ _TYPE: Final = re.compile(
 """A class of a message or an enum, and its proto name."""
 
 
-def generate_into(inputs: Inputs, parameters: Parameters, directory: Path | None) -> Generated:
+def generate_into(
+    inputs: Inputs, parameters: Parameters, directory: Path | None, loader: Loader | None = None
+) -> Generated:
     """Return the files to write to ``directory``. With None, earlier output is not considered.
 
+    ``loader`` is one for ``inputs`` that may have compiled them already.
     Raises CompileError for invalid protos, and if classes would be lost because their proto is not found.
     """
-    loader = Loader(inputs)
+    loader = loader or Loader(inputs)
     files = loader.read()
     try:
         if directory is None:

@@ -10,6 +10,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from orbit_net.compiler import CompileError, compile_protos, load_protos
 from orbit_net.compiler.frontend import read_files, read_protos
+from orbit_net.compiler.frontend.loader import Loader
 from orbit_net.compiler.frontend.wire import delimited
 from orbit_net.compiler.frontend.writer import serialize
 from orbit_net.compiler.inputs import find_inputs
@@ -116,3 +117,14 @@ async def test_codegen_from_server_reflection_matches_codegen_from_proto_sources
 async def test_codegen_from_reflection_fails_if_the_server_describes_no_services(here, has_reflection, cause):
     assert await _reflect(here, [Reflection([])] if has_reflection else []) == 1
     assert cause in here.errors
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("style", ["native", "grpcio"])
+def test_gen_compiles_each_file_once_for_code_document_and_route_check(here, monkeypatch, style):
+    here.add({**PROTOS, "protos/c.proto": 'package c; import "google/api/annotations.proto"; message C {}'})
+    compiled, compile_file = [], Loader._compile
+    monkeypatch.setattr(Loader, "_compile", lambda self, file: (compiled.append(file.name), compile_file(self, file)))
+    assert here.gen(f"--style={style}", "--openapi=api.json", "protos") == 0
+    assert "google/api/annotations.proto" in compiled
+    assert len(compiled) == len(set(compiled))

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from argparse import _SubParsersAction
     from collections.abc import Iterable, Mapping
 
+    from orbit_net.compiler.frontend.tree import File
     from orbit_net.compiler.inputs import Inputs
 
 
@@ -135,9 +136,9 @@ def run(options: argparse.Namespace) -> int:
         _report([f"warning: a top-level package {name!r} hides Python's module of that name; choose another --out"])
     try:
         inputs = _inputs(options)
-        files, renames = _generate(inputs, options)
-        document = _new_document(inputs, options)
-        _warn_of_routes(inputs)
+        parsed, files, renames = _generate(inputs, options)
+        document = _new_document(inputs, parsed, options)
+        _warn_of_routes(inputs, parsed)
         status = _check(files, inputs, options) if options.check else _write(files, inputs, options)
         if not options.check:
             _report(f"note: {line}" for line in sorted(renames))
@@ -166,34 +167,36 @@ def _inputs(options: argparse.Namespace) -> Inputs:
     return inputs
 
 
-def _generate(inputs: Inputs, options: argparse.Namespace) -> tuple[Mapping[str, str], Iterable[str]]:
+def _generate(inputs: Inputs, options: argparse.Namespace) -> tuple[list[File], Mapping[str, str], Iterable[str]]:
+    """Return the parsed protos, the generated source by path, and the notes on renamed declarations."""
+    from orbit_net.compiler.frontend.loader import Loader  # noqa: PLC0415
     from orbit_net.compiler.grpcio_style.build import compile_inputs  # noqa: PLC0415
     from orbit_net.compiler.parameters import Parameters  # noqa: PLC0415
     from orbit_net.compiler.sharing import generate_into  # noqa: PLC0415
 
+    loader = Loader(inputs)
+    parsed = loader.read()
     if options.style == "grpcio":
-        return compile_inputs(inputs), ()
+        return parsed, compile_inputs(inputs, parsed), ()
     parameters = Parameters(options.module, messages=True, on_path=options.on_path)
-    return generate_into(inputs, parameters, None if options.prune else options.out)
+    return parsed, *generate_into(inputs, parameters, None if options.prune else options.out, loader)
 
 
-def _warn_of_routes(inputs: Inputs) -> None:
+def _warn_of_routes(inputs: Inputs, parsed: list[File]) -> None:
     """Warn of the REST routes that a server would leave out. The code still works for gRPC."""
-    # The check compiles the protos again, so it is skipped unless one has routes.
-    sources = (path.read_bytes() for path in map(inputs.path_of, inputs.names) if path is not None)
-    if any(b"google/api/annotations.proto" in source for source in (*sources, *inputs.descriptors.values())):
+    if any(file.name == "google/api/annotations.proto" for file in parsed):
         from orbit_net.compiler.openapi import route_errors  # noqa: PLC0415
 
-        _report(f"warning: invalid google.api.http route of {error}" for error in route_errors(inputs))
+        _report(f"warning: invalid google.api.http route of {error}" for error in route_errors(inputs, parsed))
 
 
-def _new_document(inputs: Inputs, options: argparse.Namespace) -> str | None:
+def _new_document(inputs: Inputs, parsed: list[File], options: argparse.Namespace) -> str | None:
     """Return the OpenAPI document, if one is wanted and its file does not have it yet."""
     if options.openapi is None:
         return None
     from orbit_net.compiler.openapi import is_current, openapi_text  # noqa: PLC0415
 
-    text = openapi_text(inputs, options.openapi_patch)
+    text = openapi_text(inputs, parsed, options.openapi_patch)
     return None if is_current(text, options.openapi) else text
 
 

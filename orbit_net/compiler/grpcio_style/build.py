@@ -20,14 +20,16 @@ from .typing_stub import typing_source
 if TYPE_CHECKING:
     from types import ModuleType
 
+    from orbit_net.compiler.frontend.tree import File
 
-def compile_inputs(inputs: Inputs) -> dict[str, str]:
+
+def compile_inputs(inputs: Inputs, files: list[File]) -> dict[str, str]:
     """Return the ``_pb2.py``, ``_pb2.pyi`` and ``_pb2_grpc.py`` source of each given proto (not its imports), by path.
 
     Raises:
-        CompileError: A file is missing or invalid, or two files have the same module name.
+        CompileError: Two of the parsed ``files`` have the same module name.
     """
-    parsed = {file.name: file for file in read_files(inputs)}
+    parsed = {file.name: file for file in files}
     generated: dict[str, str] = {}
     owners: dict[str, str] = {}
     for name in inputs.names:
