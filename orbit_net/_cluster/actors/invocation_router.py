@@ -12,13 +12,22 @@ import anyio
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import emit_reroute, searched
-from orbit_net._cluster.actors.chain import chain_of
+from orbit_net._cluster.actors.chain import chain_of, free
+from orbit_net._cluster.actors.connection_service import answer_about
 from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.link import Link
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
-from orbit_net._cluster.actors.route import MAX_DELIVERIES
 from orbit_net.errors import LeaseExpired, OrbitError
-from orbit_net.model import MAX_DECLINED, Failure, InvocationReason, NodeStatus, Unicast
+from orbit_net.model import (
+    MAX_DECLINED,
+    MAX_HOPS,
+    Failure,
+    Invocation,
+    InvocationReason,
+    NodeStatus,
+    RoutedUnicast,
+    Unicast,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,11 +37,47 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.handover import Handover
     from orbit_net._cluster.actors.link_pool import LinkPool
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.wire_message import WireMessage
     from orbit_net._cluster.directory.lookup import Lookup
     from orbit_net.directory import ActorClaim
-    from orbit_net.model import AddressableReference, Invocation, NodeId, Target
+    from orbit_net.model import AddressableReference, Message, NodeId, Target
 
 _log: Final = logging.getLogger("orbit_net.messaging")
+
+MAX_DELIVERIES: Final = 64
+"""Maximum deliveries of one message, counting retries and reroutes. It ends forwarding loops."""
+
+
+def route(here: NodeId, message: Message | WireMessage) -> Target | Failure | None:
+    """Return the rest of the route of ``message``, or None if it ends at the node ``here``, or its rejection.
+
+    A route lists the remaining nodes, next hop first; this node is removed from its head. A route that returns to this
+    node or lists a node twice is rejected as a loop.
+    """
+    target = message.target
+    if isinstance(target, RoutedUnicast):
+        return _along(here, target.targets)
+    # A client without a source ID means the node that it called, whatever name it uses; Orbit-RS sends "server". The
+    # actor is still routed to its owner.
+    if target is None or target.target == here or message.source is None:
+        return None
+    if message.attempts >= MAX_DELIVERIES:
+        return Failure(f"the message did not reach {target.target} in {message.attempts} deliveries")
+    return target
+
+
+def _along(here: NodeId, targets: tuple[NodeId, ...]) -> Target | Failure | None:
+    if len(targets) > MAX_HOPS:
+        return Failure(f"the route has {len(targets)} nodes; at most {MAX_HOPS} are allowed")
+    # Such a route would circulate for ever.
+    if len(set(targets)) != len(targets):
+        return Failure("the route names a node twice, which is a loop")
+    rest = targets[1:] if targets[0] == here else targets
+    if not rest:
+        return None
+    if here in rest:
+        return Failure(f"the route comes back to {here}, which is a loop")
+    return RoutedUnicast(rest) if len(rest) > 1 else Unicast(rest[0])
 
 
 class OwnerSearch:
@@ -115,6 +160,29 @@ class InvocationRouter:
             why = "cannot use its state store" if reference.addressable_type in self.withdrawn else "is at capacity"
         return f"the node {self._node_id} {why}, and no other node accepts the actor"
 
+    def receive(self, message: WireMessage, received: Received) -> None:
+        """Deliver, forward or reject a message from a peer. Never blocks."""
+        node_id, lookup, invocation, lease = self._node_id, self._lookup, message.content, received.lease
+        if not isinstance(invocation, Invocation):
+            answer_about(node_id, message, received)
+        elif isinstance(rest := route(node_id, message), Failure):
+            received.answer(rest)
+        elif rest is not None:
+            self._send_on(invocation, received, rest, attempts=message.attempts, lease=lease)
+        elif lease != 0 and lookup.leased and lease != lookup.incarnation_of(node_id):
+            received.answer(Failure(f"the invocation is addressed to another incarnation of {node_id}"))
+        else:
+            self.deliver(invocation, received, message.attempts, message.source)
+
+    def deliver_local(self, invocation: Invocation, reply_to: ReplyTo) -> None:
+        """Deliver a local caller's invocation of an actor that the directory assigns to this node."""
+        reference = invocation.reference
+        if self._actors.hosts(reference) or (reference not in self.unresolved and self.may_activate(reference)):
+            self._actors.submit(invocation, reply_to)
+        else:
+            with free():  # the directory lookup may outlive the caller
+                self.deliver(invocation, reply_to)
+
     def deliver(
         self, invocation: Invocation, reply_to: ReplyTo, attempts: int = 0, source: NodeId | None = None
     ) -> None:
@@ -170,7 +238,7 @@ class InvocationRouter:
             callers = invocation.callers if caller is None else chain_of(caller)
             rerouted = replace(invocation, reason=reason, callers=callers)
             lease = self._lookup.incarnation_of(owner)
-            self.send_on(owner, rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
+            self._send_on(rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
 
     async def _resolve(self, first: Invocation) -> None:
         """Look up an actor's owner, then deliver all waiting invocations in order. ``first`` may be abandoned."""
@@ -248,17 +316,9 @@ class InvocationRouter:
         extra = {"actor": str(reference), "node": str(self._node_id)}
         _log.log(self._gate.level(anyio.current_time()), text, reference, reason, extra=extra)
 
-    def send_on(
-        self,
-        node: NodeId,
-        invocation: Invocation,
-        reply_to: ReplyTo,
-        target: Target,
-        *,
-        attempts: int,
-        lease: int,
-    ) -> None:
-        """Forward an invocation to another node, and relay its response. Never blocks."""
+    def _send_on(self, invocation: Invocation, reply_to: ReplyTo, target: Target, *, attempts: int, lease: int) -> None:
+        """Forward an invocation to the first node of ``target``, and relay its response. Never blocks."""
+        node = target.targets[0] if isinstance(target, RoutedUnicast) else target.target
         until = min(anyio.current_time() + self._timeout, reply_to.until)
         relay = partial(
             Link.relay,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
@@ -17,8 +16,6 @@ from orbit_net._cluster.actors.actor_server import ActorServer
 from orbit_net._cluster.actors.actor_stats import reported
 from orbit_net._cluster.actors.actor_type import Marks, is_typed, marks_of, name_of
 from orbit_net._cluster.actors.announcement import Inquiry, announce
-from orbit_net._cluster.actors.chain import free
-from orbit_net._cluster.actors.connection_service import answer_about
 from orbit_net._cluster.actors.deadlock import DeadlockDetector
 from orbit_net._cluster.actors.departures import Departures
 from orbit_net._cluster.actors.handover import Handover
@@ -29,7 +26,6 @@ from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED
 from orbit_net._cluster.actors.node_service import NodeService
 from orbit_net._cluster.actors.peer_info import PeerInfo
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
-from orbit_net._cluster.actors.route import Deliver, Forward, Refuse, route
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.state.listing import KeyIterator, list_ids
@@ -37,7 +33,6 @@ from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import (
     AddressableReference,
-    Failure,
     Invocation,
     NodeStatus,
     key_of,
@@ -53,10 +48,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.connection_service import OrbitConnectionService
     from orbit_net._cluster.actors.durable.reference import DurableRef
     from orbit_net._cluster.actors.durable.registry import Registry
-    from orbit_net._cluster.actors.inbound_request import Received
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import ActorSettings
-    from orbit_net._cluster.actors.wire_message import WireMessage
     from orbit_net._cluster.state.store import StateStore
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.directory import Directory
@@ -64,8 +57,6 @@ if TYPE_CHECKING:
     from orbit_net.model import Int32Key, Key, NodeId
     from orbit_net.security import ClusterSecurity
 
-
-_log: Final = logging.getLogger("orbit_net.messaging")
 
 Actor = TypeVar("Actor")
 
@@ -144,10 +135,13 @@ class ActorNode(Openable):
         self._handover = Handover(node_id, lookup, self.actors, info, self._tasks, self.settings.connect_timeout)
         activations = self.actors._activations  # noqa: SLF001 - internal to this package
         self._deadlocks = DeadlockDetector(node_id, lookup, activations, info)
+        self._router = InvocationRouter(
+            node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
+        )
         self._service = NodeService(
             node_id,
             lookup,
-            self._receive,
+            self._router.receive,
             lambda: self.status,
             inquiry,
             handover=self._handover,
@@ -157,9 +151,8 @@ class ActorNode(Openable):
             max_unanswered=max_unanswered,
             security=security,
         )
-        self._invoker = Invoker(node_id, lookup, self._links, self.settings, self._random, self._here, self._deadlocks)
-        self._router = InvocationRouter(
-            node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
+        self._invoker = Invoker(
+            node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
         self._registry: Registry | None = None
         self._checks_shapes = True
@@ -173,7 +166,7 @@ class ActorNode(Openable):
         if self._registry is None:
             from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415 - plain actors need none
 
-            self._registry = Registry(self, self._tasks, self._links.timers, self._random, self._deliver_late)
+            self._registry = Registry(self, self._tasks, self._links.timers, self._random, self._router.deliver)
             if self._lookup.leased:
                 self._registry.host.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
         return self._registry
@@ -366,29 +359,10 @@ class ActorNode(Openable):
         await self._lookup.release(reference)
         self._handover.deactivated(reference)
 
-    # --- inbound messages ------------------------------------------------------------------------
-
-    def _receive(self, message: WireMessage, received: Received) -> None:
-        if not isinstance(message.content, Invocation):
-            answer_about(self.node_id, message, received)
-            return
-        match route(self.node_id, message):
-            case Deliver() if self._is_other(received.lease):
-                received.answer(Failure(f"the invocation is addressed to another incarnation of {self.node_id}"))
-            case Deliver():
-                self._router.deliver(message.content, received, message.attempts, message.source)
-            case Forward(node, target):
-                way = {"attempts": message.attempts, "lease": received.lease}
-                self._router.send_on(node, message.content, received, target, **way)
-            case Refuse(reason):
-                received.answer(Failure(reason))
-
-    def _is_other(self, lease: int) -> bool:
-        """Return whether the sender addressed an earlier or later incarnation of this node."""
-        return lease != 0 and self._lookup.leased and lease != self._lookup.incarnation_of(self.node_id)
-
     def _deliver_late(self, invocation: Invocation, reply_to: ReplyTo) -> None:
         self._router.deliver(invocation, reply_to)
+
+    # --- invocations -----------------------------------------------------------------------------
 
     async def invoke(
         self,
@@ -417,15 +391,6 @@ class ActorNode(Openable):
             ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
             return await reported(invocation, ask)
         return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
-
-    def _here(self, invocation: Invocation, reply_to: ReplyTo) -> None:
-        """Deliver a local caller's invocation of an actor that the directory assigns to this node."""
-        router, reference = self._router, invocation.reference
-        if self.actors.hosts(reference) or (reference not in router.unresolved and router.may_activate(reference)):
-            self.actors.submit(invocation, reply_to)
-        else:
-            with free():  # the directory lookup may outlive the caller
-                router.deliver(invocation, reply_to)
 
     def __repr__(self) -> str:
         return f"<ActorNode {self.node_id} {self.status.name}, {self.actors!r}, {len(self._links)} links>"

@@ -119,7 +119,13 @@ class _ClientNode(ActorNode):
             for target in targets
         ]
         self._invoker = invoker = _GatewayInvoker(
-            self.node_id, self._lookup, self._links, self.settings, self._random, self._here, self._deadlocks
+            self.node_id,
+            self._lookup,
+            self._links,
+            self.settings,
+            self._random,
+            self._router.deliver_local,
+            self._deadlocks,
         )
         invoker.use(gateways, self._tasks)
         self._gateways = invoker
