@@ -365,7 +365,7 @@ class ActorServer(Openable):
             reason = f"the actor type {reference.addressable_type!r} is not registered on this node"
             _refuse(invocation, reply_to, refusal(reason))
             return
-        if not actor_type.has(invocation.method):
+        if invocation.method not in actor_type.invocable:
             _refuse(invocation, reply_to, refusal(actor_type.lacks(invocation.method)))
             return
         if reference in invocation.callers and invocation.method not in actor_type.reentrant:

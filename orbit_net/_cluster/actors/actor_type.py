@@ -259,13 +259,10 @@ class ActorType:
         self.name = name
         self.make: Callable[[AddressableReference], Any] = actor_class if factory is None else factory
         self._methods = _methods_of(actor_class, local)
+        self.invocable = frozenset(self._methods)
         self.reentrant = marks_of(actor_class).reentrant
         if not self._methods:
             raise ConfigurationError(f"the actor type {name!r} has no public async method")
-
-    def has(self, method: str) -> bool:
-        """Return whether the type has an invocable method of this name."""
-        return method in self._methods
 
     def lacks(self, method: str) -> str:
         """Return the error message for an unknown method, with the list of known ones."""

@@ -168,7 +168,7 @@ class ActorNode(Openable):
 
             self._registry = Registry(self, self._tasks, self._links.timers, self._random, self._router.deliver)
             if self._lookup.leased:
-                self._registry.host.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
+                self._registry.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
         return self._registry
 
     @property
@@ -225,7 +225,8 @@ class ActorNode(Openable):
         methods = marks.idempotent.union(idempotent) if idempotent else marks.idempotent
         if typed is None:
             return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
-        return self._durable().ref(typed, reference, timeout, methods, tuple(via))
+        host = self._durable()
+        return host.ref_class(host, typed, reference, timeout=timeout, idempotent=methods, via=via)
 
     def proxy(
         self, actor_class: type[Actor], key: Key | str | int | UUID | None = None, *, timeout: Timeout = None
@@ -277,9 +278,9 @@ class ActorNode(Openable):
         Raises :class:`ConfigurationError` if the node is reopened, or if a class would silently change stored state.
         """
         if self._registry is not None:
-            self._registry.host.check()
+            self._registry.check()
             if self._checks_shapes:
-                await self._registry.host.check_shapes()
+                await self._registry.check_shapes()
         with opening("an actor node"):
             await self._tasks.open()
             await self.actors.open()
@@ -287,7 +288,7 @@ class ActorNode(Openable):
         self._invoker.start()
         self._tasks.start_soon(self._deadlocks.run)
         if self._registry is not None:
-            self._registry.host.start()
+            self._registry.start()
         self._unsubscribe = self.directory.subscribe(self._node_changed)
         # The directory may be reused from an earlier node object, and already have departures.
         self._lookup.node_status(self.node_id, self.status)

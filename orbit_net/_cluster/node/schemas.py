@@ -20,7 +20,7 @@ _INTERVAL: Final = 2.0
 def shapes_of(parts: NodeParts) -> ShapeGuard | None:
     """Return the shapes of a node's classes, unless it has never used an ``Actor``."""
     registry = parts.actors._registry  # noqa: SLF001 - not public
-    return None if registry is None else registry.host.shapes
+    return None if registry is None else registry.shapes
 
 
 async def check_schemas(parts: NodeParts) -> None:

@@ -66,7 +66,7 @@ class StateService(StateServiceBase):
 
     async def _is_unused(self) -> bool:
         """Return whether this node needs no store and none exists, in which case a read would create it."""
-        store, needs_store = self._parts.store, self._parts.actors._durable().host.durable_types  # noqa: SLF001 - not public
+        store, needs_store = self._parts.store, self._parts.actors._durable().durable_types  # noqa: SLF001 - not public
         return not needs_store and store.database is not None and await store.existing() is None
 
     async def list_actors(self, request: ListActorsRequest) -> ListActorsResponse:
@@ -147,7 +147,7 @@ class StateService(StateServiceBase):
         store, name, registry = self._store(), _type(request.type), self._parts.actors._durable()  # noqa: SLF001 - not public
         from orbit_net._cluster.actors.durable import migration, schema, shape_guard  # noqa: PLC0415 - see the class
 
-        shapes, token = registry.host.shapes, _TOKEN.fullmatch(request.page_token)
+        shapes, token = registry.shapes, _TOKEN.fullmatch(request.page_token)
         if request.page_token and token is None:
             raise GRPCError(Status.INVALID_ARGUMENT, "the page token is not that of a migration")
         if name not in shapes.shapes:

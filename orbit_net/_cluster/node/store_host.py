@@ -49,7 +49,7 @@ class StoreHost:
 
     def _durable_types(self) -> Collection[str]:
         registry = self._parts.actors._registry  # noqa: SLF001 - not public
-        return () if registry is None else registry.host.durable_types
+        return () if registry is None else registry.durable_types
 
     def set_joined(self) -> None:
         """Record that the directory lists the other nodes."""

@@ -94,6 +94,8 @@ class Host:
         """Returns seconds since the epoch."""
         self.is_placed: Callable[[AddressableReference], bool] = lambda _: True
         """Returns whether an actor's owner is known without a request to the directory."""
+        self.classes: dict[str, type] = {}
+        """The registered classes, by the name of their type."""
         self.durable_types: set[str] = set()
         self.shapes = ShapeGuard()
         self.reminders = ReminderPoller(self)

@@ -11,6 +11,7 @@ from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
 from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
+from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
 from orbit_net._cluster.actors.reply_to import SETTLED, STALE
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     import inspect
 
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net.model import AddressableReference
 
@@ -43,11 +43,11 @@ class DurableRef(ActorRef):
 
     __slots__ = ("_host", "_key", "_schema")
 
-    def __init__(self, host: Host, schema: ActorSchema, reference: AddressableReference, **options: Any) -> None:
+    def __init__(self, host: Host, actor_class: type, reference: AddressableReference, **options: Any) -> None:
+        self._schema = ActorSchema.of(actor_class)
         super().__init__(host.node, reference, **options)
         self._key = ""
         self._host = host
-        self._schema = schema
 
     def use_key(self, key: object) -> None:
         """Send an idempotency key with each call."""

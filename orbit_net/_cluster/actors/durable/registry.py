@@ -16,15 +16,9 @@ from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from random import Random
 
-    from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._base.validation import Timeout
     from orbit_net._cluster.actors.activation import Activation
-    from orbit_net._cluster.actors.durable.host import HostNode
-    from orbit_net._cluster.actors.reply_to import ReplyTo
-    from orbit_net._rpc.transport.timers import Timers
-    from orbit_net.model import AddressableReference, Invocation, NodeId
+    from orbit_net.model import AddressableReference
 
 _OWN: Final = frozenset(name for name in vars(Actor) if not name.startswith("_"))
 
@@ -37,29 +31,17 @@ class ActorClass(ActorType):
             factory = lambda _: actor_class()  # noqa: E731
         local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
         super().__init__(actor_class, name, factory, local)
+        self.invocable |= {RELEASE, REMIND, REPAIR}
         self.schema = ActorSchema.of(actor_class)
         for method in self._methods:
             self.schema.method(method)
 
-    def has(self, method: str) -> bool:
-        """Return whether the type has an invocable method of this name, including those of the runtime."""
-        return method in self._methods or method in (RELEASE, REMIND, REPAIR)
 
+class Registry(Host):
+    """A host that registers ``Actor`` classes."""
 
-class Registry:
-    """The ``Actor`` classes of one node. The arguments are those of :class:`Host`."""
-
-    def __init__(
-        self,
-        node: HostNode,
-        tasks: TaskOwner,
-        timers: Timers,
-        random: Random,
-        redeliver: Callable[[Invocation, ReplyTo], None],
-    ) -> None:
-        self.host = Host(node, tasks, timers, random, redeliver)
-        self.classes: dict[str, type] = {}
-        """The registered classes, by the name of their type."""
+    ref_class: Final = DurableRef
+    """The class of handles, for a node that must not import this package until it needs it."""
 
     def register(
         self, actor_class: type, name: str, factory: Callable[[AddressableReference], Any] | None
@@ -67,21 +49,9 @@ class Registry:
         """Return the actor type of a class, and the function that creates its runners."""
         actor_type = ActorClass(actor_class, name, factory)
         if actor_type.schema.stateful:
-            self.host.shapes.add(name, actor_type.schema)
+            self.shapes.add(name, actor_type.schema)
         self.classes[name] = actor_class
         if is_durable(actor_class):
-            self.host.durable_types.add(name)
-            self.host.start()
-        return actor_type, partial(DurableRunner, self.host, actor_type.schema)
-
-    def ref(
-        self,
-        actor_class: type,
-        reference: AddressableReference,
-        timeout: Timeout,
-        idempotent: frozenset[str],
-        via: tuple[NodeId, ...],
-    ) -> DurableRef:
-        """Return a handle of an actor, whose class need not be registered."""
-        schema = ActorSchema.of(actor_class)
-        return DurableRef(self.host, schema, reference, timeout=timeout, idempotent=idempotent, via=via)
+            self.durable_types.add(name)
+            self.start()
+        return actor_type, partial(DurableRunner, self, actor_type.schema)
