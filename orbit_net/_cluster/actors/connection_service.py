@@ -81,17 +81,13 @@ class OrbitConnectionService(ConnectionServiceBase):
         """The warning that a server logs if unauthenticated peers can reach this service, or None."""
         self._node_id = node_id
         self._invoke = invoke
-        self._gate = MemberGate(node_id, self._knows, security)
+        self._gate = MemberGate(node_id, None, security)  # without a member list, all peers are clients
         self._routes = False
         self._budget = Budget(max_unanswered)
         self._max_in_flight = max_in_flight
         self._max_message = max_message
         self._sessions: dict[Session, None] = {}  # an ordered set
         self._finishing = False
-
-    def _knows(self, node_id: NodeId) -> bool:
-        # A standalone service has no member list, and treats all peers as clients.
-        return False
 
     async def get_connection_info(self, request: ConnectionInfoRequestProto) -> ConnectionInfoResponseProto:
         """Return this node's ID."""

@@ -10,13 +10,11 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.lru import BoundedDict
-from orbit_net._cluster.actors.actor_type import in_order, unwrapped
 from orbit_net._cluster.actors.wire_message import WireMessage, opened
 from orbit_net.errors import ConnectError, DecodeError
-from orbit_net.model import InfoRequest, InfoResponse, Invocation, Message, MessageConverter
+from orbit_net.model import InfoRequest, InfoResponse, Message, MessageConverter
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.pending_invocation import PendingInvocation
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import ClientStream
     from orbit_net.model import NodeId
@@ -37,9 +35,6 @@ _HANDSHAKE_ID: Final = 0
 
 _CACHE_SIZE: Final = 4_096
 """Size of the cache of peers without a handshake. An evicted one costs another ``greeting_wait``."""
-
-_MAX_TIMEOUT: Final = 1e9
-"""Maximum timeout in seconds that is sent to a peer, in place of infinity."""
 
 
 class Strangers:
@@ -138,26 +133,3 @@ class Handshake:
             return
         if isinstance(content, InfoResponse):
             self._check(content)
-
-    def wire(self, pending: PendingInvocation, now: float) -> WireMessage:
-        """Return a request in the form that the peer accepts, with its remaining timeout and the target's lease.
-
-        Raises :class:`ConfigurationError` if its arguments cannot be converted.
-        """
-        message = pending.message
-        content = message.content
-        if isinstance(content, Invocation) and (self.strange or content.wrapped):
-            content = unwrapped(content)
-            if self.strange:
-                content = in_order(content)
-        left = pending.until - now  # minus infinity if the caller is being cancelled
-        return WireMessage(
-            message.message_id,
-            content,
-            message.source,
-            message.target,
-            message.attempts,
-            int(1_000 * min(left, _MAX_TIMEOUT)) if left > 0.001 else 1,
-            pending.lease,
-            pending.client or "",
-        )

@@ -99,7 +99,7 @@ class LinkStream:
                     await self._work.wait()
                     continue
                 try:
-                    await stream.send_message(write(self._handshake.wire(pending, now())))
+                    await stream.send_message(write(pending.wire(now(), strange=self._handshake.strange)))
                 except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot encode
                     self._in_flight.answered(pending.message.message_id)
                     pending.undelivered(ConfigurationError(f"the invocation cannot be sent: {error}"))

@@ -11,7 +11,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.actors.announcement import announcement
 from orbit_net._cluster.actors.connection_service import OrbitConnectionService
 from orbit_net._cluster.actors.handshake import DRAINED, STAYS
-from orbit_net._cluster.auth.member_gate import check_authorized, check_claim
+from orbit_net._cluster.auth.member_gate import MemberGate, check_authorized, check_claim
 from orbit_net.errors import DecodeError
 from orbit_net.model import AddressableReferenceConverter, NodeIdConverter, NodeStatus, NodeStatusConverter
 from orbit_net.server import current_call
@@ -68,6 +68,7 @@ class NodeService(OrbitConnectionService):
         )
         if security is None:
             self.exposed = _EXPOSED
+        self._gate = MemberGate(node_id, directory.knows, security)
         self._directory = directory
         self._receive = receive
         self._status = status
@@ -76,9 +77,6 @@ class NodeService(OrbitConnectionService):
         self._deadlocks = deadlocks
         self._routes = True
         self._ended = Signal()
-
-    def _knows(self, node_id: NodeId) -> bool:
-        return self._directory.knows(node_id)
 
     async def get_connection_info(self, request: ConnectionInfoRequestProto) -> ConnectionInfoResponseProto:
         """Return this node's ID and status and what else a peer requests; record the status that a peer announces."""

@@ -5,19 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._cluster.actors.actor_type import in_order, unwrapped
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM, TIMED_OUT
-from orbit_net._cluster.actors.wire_message import opened
+from orbit_net._cluster.actors.wire_message import WireMessage, opened
 from orbit_net.errors import ConfigurationError, ConnectionLost, DecodeError, OrbitTimeout, Overloaded
-from orbit_net.model import (
-    MAX_KEY,
-    Failure,
-    InfoRequest,
-    Invocation,
-    InvocationFailure,
-    StringKey,
-)
+from orbit_net.model import MAX_KEY, Failure, InfoRequest, Invocation, InvocationFailure, StringKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +19,6 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._cluster.actors.chain import WaitChain
     from orbit_net._cluster.actors.reply_to import ReplyTo
-    from orbit_net._cluster.actors.wire_message import WireMessage
     from orbit_net.errors import OrbitError
     from orbit_net.model import Content, Message, NodeId
     from orbit_net.net import Timer
@@ -34,6 +27,9 @@ if TYPE_CHECKING:
 
 _OVERHEAD: Final = 128
 """Approximate bytes of a request, excluding its arguments."""
+
+_MAX_TIMEOUT: Final = 1e9
+"""Maximum timeout in seconds that is sent to a peer, in place of infinity."""
 
 
 def size_of(content: Content) -> int:
@@ -77,6 +73,30 @@ class PendingInvocation:
         """Count a retry after an attempt that may have run."""
         self.repeated = True
         self.message = replace(self.message, attempts=self.message.attempts + 1)
+
+    def wire(self, now: float, *, strange: bool) -> WireMessage:
+        """Return the request in the form that the peer accepts, with its remaining timeout and the target's lease.
+
+        A ``strange`` peer has not identified itself. Raises :class:`ConfigurationError` if the arguments cannot be
+        converted for it.
+        """
+        message = self.message
+        content = message.content
+        if isinstance(content, Invocation) and (strange or content.wrapped):
+            content = unwrapped(content)
+            if strange:
+                content = in_order(content)
+        left = self.until - now  # minus infinity if the caller is being cancelled
+        return WireMessage(
+            message.message_id,
+            content,
+            message.source,
+            message.target,
+            message.attempts,
+            int(1_000 * min(left, _MAX_TIMEOUT)) if left > 0.001 else 1,
+            self.lease,
+            self.client or "",
+        )
 
     def read(self, received: WireMessage | MessageProto, peer: str) -> None:
         """Handle the response from ``peer``."""

@@ -6,11 +6,11 @@ from orbit_net._cluster.actors import invoker
 from orbit_net._cluster.actors.activation import Activation
 from orbit_net._cluster.actors.actor_server import ActorServer
 from orbit_net._cluster.actors.handover import Handover
-from orbit_net._cluster.actors.handshake import Handshake
 from orbit_net._cluster.actors.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link import InFlight, Link
 from orbit_net._cluster.actors.mailbox import Mailbox
+from orbit_net._cluster.actors.pending_invocation import PendingInvocation
 from orbit_net._cluster.actors.runner import PlainRunner
 from orbit_net._cluster.actors.session import Session
 from orbit_net._cluster.directory.etcd import ownership
@@ -105,7 +105,7 @@ BUGS = {
     "the chain is not looked at on its own node": Bug(
         invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in", seed=6
     ),
-    "the deadline does not travel": Bug(Handshake, "wire", "min(left, _MAX_TIMEOUT)", "_MAX_TIMEOUT"),
+    "the deadline does not travel": Bug(PendingInvocation, "wire", "min(left, _MAX_TIMEOUT)", "_MAX_TIMEOUT"),
     "a method begins though its caller is late": Bug(
         Mailbox, "_is_due", 'if now < getattr(turn.reply_to, "until", math.inf):', "if True:"
     ),
