@@ -1,4 +1,4 @@
-"""The security configuration of a cluster node."""
+"""The security configuration of a cluster node, and the rules by which it identifies its peers."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from secrets import token_bytes
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
+from urllib.parse import quote
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
-from orbit_net._cluster.auth.certificate_names import certifies
 from orbit_net._cluster.auth.cluster_secret import ClusterSecret
 from orbit_net._cluster.auth.membership_service import NONCE, MembershipService
 from orbit_net._rpc.client.response import outcome_of
@@ -25,12 +25,13 @@ if TYPE_CHECKING:
 
     from orbit_net.client import ChannelSettings
     from orbit_net.model import Invocation, NodeId
-    from orbit_net.net import Connection, Peer, Stream
+    from orbit_net.net import Certificate, Connection, Peer, Stream
     from orbit_net.server import ServerStream
 
 
 Network: TypeAlias = IPv4Network | IPv6Network
 Tls = TypeVar("Tls")
+_SCHEME: Final = "orbit://"
 _PATH: Final = b"/orbit.shared.MembershipService/Prove"
 _REQUEST: Final = HeaderTemplate(
     [
@@ -126,6 +127,22 @@ class ClusterSecurity:
         Pass it as ``authenticate`` to a :class:`~orbit_net.client.ConnectionPool`. Returns None if there is no secret.
         """
         return None if self.secret is None else Prover(node_id, self.secret, tolerant=bool(self._networks))
+
+
+def node_uri(node_id: NodeId) -> str:
+    """Return the URI that identifies a node in a certificate's subject alternative names: ``orbit://default/n1``."""
+    return f"{_SCHEME}{quote(node_id.namespace, safe='')}/{quote(node_id.key, safe='')}"
+
+
+def certifies(certificate: Certificate, node_id: NodeId) -> bool:
+    """Return whether a certificate identifies a node, by an ``orbit://`` URI or, if it has none, by a DNS name.
+
+    The DNS name must equal the node's key exactly. Wildcards, IP addresses and the common name do not count.
+    """
+    names = certificate.details.get("subjectAltName", ())
+    uris = [value for kind, value in names if kind == "URI" and value.startswith(_SCHEME)]
+    # If there are node URIs, they are the complete list; the DNS names then serve only for host name checks.
+    return node_uri(node_id) in uris if uris else ("DNS", node_id.key) in names
 
 
 def _networks(given: Any) -> tuple[Network, ...]:
