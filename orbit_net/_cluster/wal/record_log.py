@@ -11,19 +11,18 @@ from random import Random, SystemRandom
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from orbit_net._cluster.wal.batch import Batch, BrokenBatch, read_batch
+from orbit_net._cluster.wal.batch import Batch, BrokenBatch, pack_batch, read_batch
 from orbit_net._cluster.wal.checkpoint import CheckpointWriter, StoredCheckpoint
 from orbit_net._cluster.wal.directory import LogDirectory, checkpoint_name, segment_name
 from orbit_net._cluster.wal.files import LocalFiles
 from orbit_net._cluster.wal.high_water_mark import HighWaterMark
 from orbit_net._cluster.wal.manifest import Manifest, SegmentInfo
-from orbit_net._cluster.wal.segment import Segment
 from orbit_net.errors import StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from orbit_net._cluster.wal.files import Files
+    from orbit_net._cluster.wal.files import Files, OpenFile
     from orbit_net._cluster.wal.manifest import CheckpointInfo
 
 
@@ -32,6 +31,32 @@ T = TypeVar("T")
 _SEGMENT_BYTES: Final = 4_194_304
 _STATE_FACTOR: Final = 4
 _LEAST_LOG: Final = 1_048_576
+
+
+class Segment:
+    """The active segment file: its ``size``, and the ``number`` and running ``checksum`` of the log's last batch."""
+
+    __slots__ = ("_file", "checksum", "number", "size")
+
+    def __init__(self, file: OpenFile, size: int, number: int, checksum: int) -> None:
+        self._file = file
+        self.size = size
+        self.number = number
+        self.checksum = checksum
+
+    def append(self, records: Iterable[bytes]) -> int:
+        """Write and sync a batch, and return its size in bytes."""
+        data, checksum = pack_batch(records, self.number + 1, self.checksum)
+        self._file.write(self.size, data)
+        self._file.sync()
+        self.size += len(data)
+        self.number += 1
+        self.checksum = checksum
+        return len(data)
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()
 
 
 class RecordLog:

@@ -8,10 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._cluster.wal import directory, record_log, segment
+from orbit_net._cluster.wal import directory, record_log
 from orbit_net._cluster.wal.checkpoint import CheckpointWriter
-from orbit_net._cluster.wal.record_log import RecordLog
-from orbit_net._cluster.wal.segment import Segment
+from orbit_net._cluster.wal.record_log import RecordLog, Segment
 from orbit_net.errors import OrbitError
 from support.mutation import load_tests, mutate
 
@@ -74,7 +73,7 @@ MUTANTS = {
     ),
     "any last record may be torn": (flips, record_log, "read_batch", "= not data[end - 1] or", "= True or"),
     "every damaged head may be torn": (flips, record_log, "read_batch", "unwritten and not", "not"),
-    "zeros that were written are taken for a gap": (flips, segment, "pack_batch", "if mask:", "if False:"),
+    "zeros that were written are taken for a gap": (flips, record_log, "pack_batch", "if mask:", "if False:"),
     "whole records may be missing at the end": (truncated, record_log, "recover", "number < mark.number", "False"),
     "the mark is not raised": (truncated, RecordLog, "_acknowledge", "self.number", "0"),
     "torn records are refused": (torn, record_log, "recover", "batch.torn and", "False and"),

@@ -14,8 +14,7 @@ from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.waiters import Waiters
-from orbit_net._cluster.wal.record_log import RecordLog
-from orbit_net._cluster.wal.segment import Segment
+from orbit_net._cluster.wal.record_log import RecordLog, Segment
 from orbit_net.raft import DurableStorage, Membership, RaftCore, RaftLog
 from support.mutation import Bug
 from support.simulation.raft.variant import (

@@ -16,8 +16,7 @@ from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.disk import _DiskRecords
 from orbit_net._cluster.transactions.journal import Journal
 from orbit_net._cluster.wal import record_log as recovery
-from orbit_net._cluster.wal.record_log import RecordLog
-from orbit_net._cluster.wal.segment import Segment
+from orbit_net._cluster.wal.record_log import RecordLog, Segment
 from orbit_net.transactions import (
     CoordinatorCore,
     DiskLog,
