@@ -64,7 +64,7 @@ _SHORT_NAME: Final = 128
 
 
 class HomeDirectory:
-    """The resolver and the :class:`~orbit_net._cluster.transactions.admission.Admission` of a node's transactions.
+    """The resolver and the :class:`~orbit_net._cluster.transactions.participants.Admission` of a node's transactions.
 
     The nodes of the cluster are those in ``[peers]`` and the members of ``raft``. A node that registers no actor type
     for transactions only answers the others, until it has a record.

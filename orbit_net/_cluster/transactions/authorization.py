@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import anyio
 from grpclib.const import Status
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._cluster.transactions.behaviour import Participants
-    from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.port import CoordinatorPort
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionState
+    from orbit_net._cluster.transactions.report import Report
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.directory import NodeResolver
@@ -57,6 +57,23 @@ _CONCURRENT_CHECKS: Final = 64
 """Maximum concurrent queries to one coordinator. An unauthenticated peer can name it in any number of messages."""
 _CACHE_SIZE: Final = 4_096
 """Maximum entries in the caches of verified coordinator logs and of callers. An evicted one is verified again."""
+
+
+class CoordinatorPort(Protocol):
+    """The coordinator methods that the transaction service calls."""
+
+    @property
+    def serving(self) -> bool:
+        """Whether the log has been recovered and has not failed."""
+
+    async def receive(self, message: Vote | Acknowledge, sender: NodeId) -> None:
+        """Process a vote or acknowledgement from the node ``sender``. Raises :class:`OrbitError`."""
+
+    async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
+        """Return the durable state of a transaction. Raises :class:`OrbitError`."""
+
+    def report(self, transaction_id: TransactionId) -> Report | None:
+        """Return the state and participants of a transaction, or None."""
 
 
 class _Verification:

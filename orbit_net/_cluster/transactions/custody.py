@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.transactions.admission import Admission
     from orbit_net._cluster.transactions.core.records import Stored
     from orbit_net._cluster.transactions.node import TransactionNode
+    from orbit_net._cluster.transactions.participants import Admission
 
 
 class Custody:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
 import anyio
 
@@ -43,7 +43,6 @@ from orbit_net.errors import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from orbit_net._cluster.transactions.admission import Admission
     from orbit_net._cluster.transactions.behaviour import Behaviour
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation, TransactionVote
     from orbit_net._cluster.transactions.core.records import Voted, VoteRecord
@@ -56,6 +55,29 @@ if TYPE_CHECKING:
     Take: TypeAlias = Callable[[TransactionMessage | None], None]
 
 _log = logging.getLogger("orbit_net.transactions")
+
+
+class Admission(Protocol):
+    """Decides whether a node may use its vote log. The ``check`` methods raise :class:`TransactionRefused`."""
+
+    @property
+    def verified(self) -> bool:
+        """Whether the log is known to be the one that the cluster expects on this node."""
+
+    async def wait_verified(self) -> None:
+        """Wait a limited time for a verification that is in progress."""
+
+    async def wait_resumed(self) -> None:
+        """Wait until a transaction may begin. Always a checkpoint."""
+
+    def check_log(self) -> None:
+        """Check that a state which the log lacks is an initial state."""
+
+    def check_read(self, actor: AddressableReference) -> None:
+        """Check that the actor's state may be read here."""
+
+    def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
+        """Check that the actor may vote here."""
 
 
 class Reply:

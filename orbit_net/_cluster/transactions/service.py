@@ -63,9 +63,9 @@ if TYPE_CHECKING:
 
     from grpclib.const import Handler
 
+    from orbit_net._cluster.transactions.authorization import CoordinatorPort
     from orbit_net._cluster.transactions.behaviour import Participants, TransactionParticipant
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.port import CoordinatorPort
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.directory import NodeResolver
