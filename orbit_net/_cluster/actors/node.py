@@ -15,15 +15,14 @@ from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.actors.actor_server import ActorServer
 from orbit_net._cluster.actors.actor_stats import reported
 from orbit_net._cluster.actors.actor_type import Marks, is_typed, marks_of, name_of
-from orbit_net._cluster.actors.announcement import Inquiry, announce
+from orbit_net._cluster.actors.announcement import Departures, Inquiry, announce
+from orbit_net._cluster.actors.connection_service import NodeService
 from orbit_net._cluster.actors.deadlock import DeadlockDetector
-from orbit_net._cluster.actors.departures import Departures
 from orbit_net._cluster.actors.handover import Handover
 from orbit_net._cluster.actors.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link_pool import LinkPool
 from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED
-from orbit_net._cluster.actors.node_service import NodeService
 from orbit_net._cluster.actors.peer_info import PeerInfo
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.settings import LinkSettings, secured
