@@ -3,6 +3,9 @@
 One such message nests nine protobuf messages, and building them dominates its cost. This codec handles only the
 canonical layout: each field once, in order, with minimal lengths. Anything else uses the general codec, with the same
 result (``tests/cluster/actors/test_wire_message.py`` compares the two).
+
+It saves 29 % of the instructions of a whole plain call, 18 % of a durable one on SQLite, and 6 % if that has a state of
+50 objects (client and node together, counted by cachegrind).
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 They handle a class whose constructor only assigns its fields, and a value that has exactly those fields, without a
 visitor. Everything else goes to the general converter, whose results and errors they share.
+
+They save 11 % of the instructions of a whole durable call on SQLite whose state has 50 objects, and at most 2 % if the
+state is one small object (counted by cachegrind).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The entry to this package for a node: it registers subclasses of ``Actor``, and makes their handles."""
+"""The entry to this package for a node: it registers subclasses of ``Actor``."""
 
 from __future__ import annotations
 
