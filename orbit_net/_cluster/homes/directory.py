@@ -25,14 +25,12 @@ from orbit_net.client import ChannelSettings
 from orbit_net.errors import (
     AddressableNotFound,
     ClusterError,
-    ConfigurationError,
     NodeNotFound,
     OrbitError,
     RpcError,
     StorageError,
     TransactionRefused,
 )
-from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node.services import HomesServiceStub
 from orbit_net.status import Status
 
@@ -42,8 +40,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.homes.core import View
     from orbit_net.client import Channel
-    from orbit_net.model import AddressableReference
-    from orbit_net.raft import RaftConsensus
+    from orbit_net.model import AddressableReference, NodeId
     from orbit_net.security import ClusterSecurity
     from orbit_net.transactions import TransactionId, TransactionNode
 
@@ -66,8 +63,8 @@ _SHORT_NAME: Final = 128
 class HomeDirectory:
     """The resolver and the :class:`~orbit_net._cluster.transactions.participants.Admission` of a node's transactions.
 
-    The nodes of the cluster are those in ``[peers]`` and the members of ``raft``. A node that registers no actor type
-    for transactions only answers the others, until it has a record.
+    ``addresses`` returns the nodes of the cluster. A node that registers no actor type for transactions only answers
+    the others, until it has a record.
     """
 
     custody: Custody
@@ -75,22 +72,20 @@ class HomeDirectory:
     def __init__(
         self,
         node: NodeId,
-        peers: Mapping[str, str],
-        raft: RaftConsensus | None,
+        peers: Mapping[NodeId, str],
+        addresses: Callable[[], dict[NodeId, str]],
         *,
         joins: bool,
         folder: str | PathLike[str] | None,
         security: ClusterSecurity | None,
     ) -> None:
         self.node_id = node
-        self.address = ""
-        """Where others reach this node; empty before it listens."""
-        self._peers = {NodeId(name, node.namespace): address for name, address in peers.items()}
+        self._peers = peers
         self.core = HomesCore(node, {node, *self._peers}, MEMORY, Record(), joins=joins)
         self.failure: StorageError | None = None
         """The error that has ended the record's log."""
         self.verified = False
-        self._raft = raft
+        self._addresses = addresses
         self._store = None if folder is None else RecordStore(Path(folder))
         settings = ChannelSettings()
         if security is not None:
@@ -286,27 +281,12 @@ class HomeDirectory:
             return f"{node.key} stores transactional state: use 'orbit-net members remove', which moves it first"
         return None
 
-    def is_member(self, node: NodeId) -> bool:
-        """Return whether a node belongs to the cluster: to Raft, or else to ``[peers]``.
-
-        ``[peers]`` lists a node that was removed from Raft until the next restart. Such a node counts only while it has
-        shards to hand over.
-        """
-        in_raft = () if self._raft is None else self._raft.recognition.members
-        if node == self.node_id or str(node) in in_raft:
-            return True
-        return node in self._peers and (not in_raft or self.removal_objection(node) is not None)
-
     # --- routing ---------------------------------------------------------------------------------
 
     @property
     def addresses(self) -> dict[NodeId, str]:
         """The nodes of the cluster, this one included, and their addresses."""
-        try:
-            added = () if self._raft is None else self._raft.status().membership.addresses
-        except ConfigurationError:  # Raft has not read its log yet
-            added = ()
-        return {self.node_id: self.address} | {NodeId.parse(name): at for name, at in added if at} | self._peers
+        return self._addresses()
 
     def _address_of(self, node: NodeId) -> str:
         address = self._peers.get(node) or self.addresses.get(node)

@@ -74,7 +74,7 @@ class HomesService(HomesServiceBase):
         self._homes = parts.homes
         self._operators = operators
         # Without security any name can be claimed, and unknown nodes get a more specific response than a rejection.
-        self._gate = MemberGate(None, lambda node: security is None or self._homes.is_member(node), security)
+        self._gate = MemberGate(None, lambda node: security is None or parts.members.is_member(node), security)
         self._sending = anyio.Lock()
         self._receiving = anyio.Lock()
 

@@ -60,7 +60,7 @@ class OperatorService(OperatorServiceBase):
         self._readiness = readiness
         self._links = links
         self._leave = leave
-        self._gate = MemberGate(parts.node_id, parts.homes.is_member, security)
+        self._gate = MemberGate(parts.node_id, parts.members.is_member, security)
         self._began = time.monotonic()
         if parts.keyspace is not None:  # a client that could add itself would pass every membership check
             parts.keyspace._cluster.check_operator = self._check_operator  # noqa: SLF001 - not public
@@ -79,7 +79,7 @@ class OperatorService(OperatorServiceBase):
 
     def is_operator(self, peer: Peer) -> bool:
         """Return whether a peer may change the node, and read the state of its actors."""
-        return _is_local(peer) or any(is_member(self._gate, peer, node) for node in self._parts.homes.addresses)
+        return _is_local(peer) or any(is_member(self._gate, peer, node) for node in self._parts.members.addresses())
 
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
         """Return the node's current status."""

@@ -248,7 +248,7 @@ class OrbitNode(Openable):
         await self._tasks.open()
         targets = await self.server.listen(self.config.listen)
         info = info_of(self.config, self.config.node.name, self.config.address(targets[0]))
-        self._parts.homes.address = info.target
+        self._parts.members.address = info.target
         self._parts.store.set_address(info.target)
         if isinstance(self.directory, PeerDirectory):
             await self.directory.join(info)  # a static directory never blocks

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._cluster.homes import HomeDirectory
 from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
+from orbit_net._cluster.node.members import Members
 from orbit_net._cluster.node.state import NodeStore
 from orbit_net._cluster.node.unhosted import UnhostedTypes
 from orbit_net._rpc.transport.address import TcpAddress
@@ -44,6 +45,7 @@ class NodeParts:
 
     config: NodeConfig
     directory: PeerDirectory | JoinedDirectory
+    members: Members
     homes: HomeDirectory
     actors: ActorNode
     transactions: TransactionNode
@@ -62,7 +64,7 @@ class NodeParts:
     @property
     def address(self) -> str:
         """The address that other nodes connect to; empty until the node is listening."""
-        return self.homes.addresses[self.node_id]
+        return self.members.addresses()[self.node_id]
 
 
 def new_parts(
@@ -77,14 +79,21 @@ def new_parts(
     peers = [info_of(config, name, address) for name, address in config.peers.items()]
     directory = _new_directory(config, peers)
     raft, keyspace, machine = _new_raft(config, state_machine, handlers)
+    members = Members(config)
     homes = HomeDirectory(
-        config.node_id, config.peers, raft, joins=config.node.joins, folder=config.folder, security=config.security
+        node_id,
+        members.peers,
+        members.addresses,
+        joins=config.node.joins,
+        folder=config.folder,
+        security=config.security,
     )
     links = LinkSettings(timeout=transport.request_timeout, connect_timeout=transport.connect_timeout)
     store = NodeStore(config)
     parts = NodeParts(
         config=config,
         directory=directory,
+        members=members,
         homes=homes,
         actors=ActorNode(
             node_id, directory, settings=links, actors=config.actors, security=security, store=store.store
@@ -101,16 +110,26 @@ def new_parts(
         raft=raft,
         keyspace=keyspace,
         store=store,
-        unhosted=UnhostedTypes(config, directory, homes, store),
+        unhosted=UnhostedTypes(config, directory, members, store),
         metrics=metrics,
         state_machine=machine,
     )
     homes.guard(parts.transactions)
+    members.removal_objection = homes.removal_objection
+    if raft is not None:
+        members.agreed, members.added = lambda: raft.recognition.members, partial(_added, raft)
     if security is not None:
-        parts.transactions.service.gate.restrict(homes.is_member)
+        parts.transactions.service.gate.restrict(members.is_member)
     if keyspace is not None:
         keyspace._cluster.removal_objection = homes.removal_objection  # noqa: SLF001 - not public
     return parts
+
+
+def _added(raft: RaftConsensus) -> dict[NodeId, str]:
+    try:
+        return {NodeId.parse(name): at for name, at in raft.status().membership.addresses if at}
+    except ConfigurationError:  # Raft has not read its log yet
+        return {}
 
 
 def _folder(config: NodeConfig, name: str) -> Path | None:

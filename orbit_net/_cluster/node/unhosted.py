@@ -19,9 +19,9 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from orbit_net._cluster.homes import HomeDirectory
     from orbit_net._cluster.node.config import NodeConfig
     from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory
+    from orbit_net._cluster.node.members import Members
     from orbit_net._cluster.node.state import NodeStore
     from orbit_net._cluster.state.store import StateStore
 
@@ -76,11 +76,11 @@ class UnhostedTypes:
     """Compares the store's types with the directory's: soon after the start, when the latter change, and hourly."""
 
     def __init__(
-        self, config: NodeConfig, directory: PeerDirectory | JoinedDirectory, homes: HomeDirectory, store: NodeStore
+        self, config: NodeConfig, directory: PeerDirectory | JoinedDirectory, members: Members, store: NodeStore
     ) -> None:
         self._knows_members = config.directory.kind != "etcd" or bool(config.peers)
         self._directory = directory
-        self._homes = homes
+        self._members = members
         self._store = store
         self._found: dict[str, str] = {}
         """The result of the last scan: what the store has of each type."""
@@ -95,7 +95,7 @@ class UnhostedTypes:
 
     def _is_complete(self) -> bool:
         """Return whether all nodes of the cluster are known to be in the directory."""
-        return self._knows_members and self._homes.addresses.keys() <= {node.id for node in self._directory.nodes}
+        return self._knows_members and self._members.addresses().keys() <= {node.id for node in self._directory.nodes}
 
     async def run(self) -> None:
         """Check until cancelled."""

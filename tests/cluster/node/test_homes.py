@@ -317,9 +317,9 @@ async def test_node_removed_from_raft_stays_authorized_until_it_hands_over_its_2
         [leader] = [name for name in "abc" if nodes[name].raft.is_leader()]
         gone = next(name for name in "abc" if name != leader)
         await nodes[leader].raft.remove_node(NodeId(gone))
-        assert nodes[leader]._parts.homes.is_member(NodeId(gone))
+        assert nodes[leader]._parts.members.is_member(NodeId(gone))
         assert await nodes.cli(f"members remove @ {gone} --to {leader}", leader) == 0
-        assert not nodes[leader]._parts.homes.is_member(NodeId(gone))
+        assert not nodes[leader]._parts.members.is_member(NodeId(gone))
         assert await nodes.balances(leader) == FILLED
 
 

@@ -83,8 +83,8 @@ async def checking(store, *nodes, peers="ab"):
 
     config = SimpleNamespace(directory=SimpleNamespace(kind="etcd"), peers=peers)
     directory = SimpleNamespace(nodes=list(nodes), trouble=None)
-    homes = SimpleNamespace(addresses={NodeId(name): "" for name in peers or "a"})
-    check = UnhostedTypes(config, directory, homes, SimpleNamespace(existing=existing))
+    members = SimpleNamespace(addresses=lambda: {NodeId(name): "" for name in peers or "a"})
+    check = UnhostedTypes(config, directory, members, SimpleNamespace(existing=existing))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(check.run)
         yield check, directory

@@ -1,0 +1,42 @@
+"""The nodes of a cluster and their addresses, as one node knows them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net.model import NodeId
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping
+
+    from orbit_net._cluster.node.config import NodeConfig
+
+
+class Members:
+    """This node and those in ``[peers]``. A feature that changes the membership replaces the callbacks."""
+
+    def __init__(self, config: NodeConfig) -> None:
+        self._node_id = config.node_id
+        self.address = ""
+        """Where others reach this node; empty before it listens."""
+        self.peers = {NodeId(name, config.node.namespace): address for name, address in config.peers.items()}
+        self.agreed: Callable[[], Collection[str]] = tuple
+        """Returns the members that the cluster has agreed on. They replace ``[peers]``, unless there are none."""
+        self.added: Callable[[], Mapping[NodeId, str]] = dict
+        """Returns the addresses that the cluster has agreed on."""
+        self.removal_objection: Callable[[NodeId], str | None] = lambda _: None
+        """Returns why a member must not be removed, if it must not."""
+
+    def addresses(self) -> dict[NodeId, str]:
+        """Return the nodes of the cluster, this one included, and their addresses."""
+        return {self._node_id: self.address, **self.added(), **self.peers}
+
+    def is_member(self, node: NodeId) -> bool:
+        """Return whether a node belongs to the cluster.
+
+        ``[peers]`` lists a removed node until the next restart. Such a node counts only while it has data to hand over.
+        """
+        agreed = self.agreed()
+        if node == self._node_id or str(node) in agreed:
+            return True
+        return node in self.peers and (not agreed or self.removal_objection(node) is not None)
