@@ -4,6 +4,7 @@
 :class:`Storage` and a :class:`RaftTransport`.
 """
 
+from orbit_net._cluster.feature_settings import CoreConfig, RaftConfig
 from orbit_net._cluster.raft.commands import (
     CoordinatorAssignment,
     ElectLeader,
@@ -15,10 +16,8 @@ from orbit_net._cluster.raft.commands import (
     decode_command,
     encode_command,
 )
-from orbit_net._cluster.raft.config import RaftConfig
 from orbit_net._cluster.raft.consensus import RaftConsensus
 from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
-from orbit_net._cluster.raft.core.config import CoreConfig
 from orbit_net._cluster.raft.core.log import RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import (

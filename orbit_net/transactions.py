@@ -1,5 +1,6 @@
 """Distributed transactions: two-phase commit between the actors of several nodes."""
 
+from orbit_net._cluster.feature_settings import ParticipantConfig, TransactionConfig
 from orbit_net._cluster.transactions.behaviour import (
     Behaviour,
     ParticipantRegistry,
@@ -21,7 +22,6 @@ from orbit_net._cluster.transactions.coordinator import (
     TransactionAttempt,
     TransactionCoordinator,
 )
-from orbit_net._cluster.transactions.core.config import ParticipantConfig, TransactionConfig
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net._cluster.transactions.core.history import ParticipantState, Standing
 from orbit_net._cluster.transactions.core.messages import (

@@ -8,10 +8,10 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Openable
+from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
 from orbit_net._cluster.raft.consensus import announce_commit, wait_until
-from orbit_net._cluster.raft.grpc_transport import CallChannels
 from orbit_net.client import CallOptions
 from orbit_net.errors import (
     ConfigurationError,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._cluster.feature_settings import ParticipantConfig, RaftConfig, TransactionConfig
 from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, SECTIONS
 from orbit_net._cluster.node.kinds import WrongValue
@@ -28,10 +29,8 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.messaging import ActorSettings
 from orbit_net.model import NodeId
 from orbit_net.net import parse_target
-from orbit_net.raft import RaftConfig
 from orbit_net.security import ClusterSecurity
 from orbit_net.server import ServerSettings, WebSettings
-from orbit_net.transactions import ParticipantConfig, TransactionConfig
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping

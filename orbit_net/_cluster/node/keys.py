@@ -6,6 +6,7 @@ from dataclasses import dataclass, fields
 from difflib import SequenceMatcher
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._cluster.feature_settings import RaftConfig, TransactionConfig
 from orbit_net._cluster.node.kinds import (
     Bytes,
     Choice,
@@ -29,9 +30,7 @@ from orbit_net._cluster.node.sections import (
 )
 from orbit_net.client import TransportConfig
 from orbit_net.messaging import ActorSettings
-from orbit_net.raft import RaftConfig
 from orbit_net.server import ServerSettings
-from orbit_net.transactions import TransactionConfig
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -9,9 +9,9 @@ import anyio
 from grpclib.const import Status
 
 from orbit_net._cluster.actors.settings import secured
+from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.node.catch_up import LeaderLog
 from orbit_net._cluster.raft.core.quorum import majority_active
-from orbit_net._cluster.raft.grpc_transport import CallChannels
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.model import NodeId

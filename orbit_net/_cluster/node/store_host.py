@@ -22,11 +22,11 @@ from orbit_net.model import AddressableReference, NoKey
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
+    from orbit_net._cluster.directory.call_channels import CallChannels
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.node.readiness import Readiness
     from orbit_net._cluster.node.store_guard import StoreGuard
     from orbit_net._cluster.node.store_rules import StoreClaim
-    from orbit_net._cluster.raft.grpc_transport import CallChannels
 
 _log: Final = logging.getLogger("orbit_net.node")
 

@@ -16,9 +16,9 @@ from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
+from orbit_net._cluster.feature_settings import RaftConfig
 from orbit_net._cluster.raft.applier import restoring
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
-from orbit_net._cluster.raft.config import RaftConfig
 from orbit_net._cluster.raft.core.log import RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import HardState, Snapshot
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from orbit_net._base.validation import Timeout
+    from orbit_net._cluster.feature_settings import CoreConfig
     from orbit_net._cluster.raft.commands import RaftCommand
-    from orbit_net._cluster.raft.core.config import CoreConfig
     from orbit_net._cluster.raft.core.messages import CoreStatus, Message
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._cluster.raft.storage.memory import Storage

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._cluster.raft.config import RaftConfig
+    from orbit_net._cluster.feature_settings import RaftConfig
     from orbit_net._cluster.raft.core.membership import Membership
     from orbit_net._cluster.raft.core.messages import Message, Ready
     from orbit_net._cluster.raft.core.raft import RaftCore

@@ -22,7 +22,7 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, duration
-from orbit_net._cluster.transactions.core.config import TransactionConfig
+from orbit_net._cluster.feature_settings import TransactionConfig
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net._cluster.transactions.core.messages import (
     Abort,

@@ -22,8 +22,8 @@ from orbit_net.server import ServerSettings
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from orbit_net._cluster.feature_settings import ParticipantConfig, TransactionConfig
     from orbit_net._cluster.transactions.behaviour import Behaviour
-    from orbit_net._cluster.transactions.core.config import ParticipantConfig, TransactionConfig
     from orbit_net._cluster.transactions.log import DecisionLog, VoteLog
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net.client import ConnectionPool, OutgoingCall, TlsConfig, TransportConfig

@@ -14,7 +14,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
-from orbit_net._cluster.transactions.core.config import ParticipantConfig
+from orbit_net._cluster.feature_settings import ParticipantConfig
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,

@@ -9,7 +9,7 @@ Four modules add to them:
 - ``rejected_messages`` drops messages that no correct node can have sent.
 """
 
-from orbit_net._cluster.raft.core.config import CoreConfig
+from orbit_net._cluster.feature_settings import CoreConfig
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import CoreStatus, Ready, Role
 from orbit_net._cluster.raft.core.raft import RaftCore

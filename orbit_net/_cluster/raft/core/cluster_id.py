@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Set
     from random import Random
 
-    from orbit_net._cluster.raft.core.config import CoreConfig
+    from orbit_net._cluster.feature_settings import CoreConfig
     from orbit_net._cluster.raft.core.log import RaftLog
     from orbit_net._cluster.raft.core.membership import Membership
 

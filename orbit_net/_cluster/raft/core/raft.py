@@ -13,9 +13,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.public import set_module
+from orbit_net._cluster.feature_settings import CoreConfig
 from orbit_net._cluster.raft.core import quorum
 from orbit_net._cluster.raft.core.cluster_id import Bootstrap, ClusterId
-from orbit_net._cluster.raft.core.config import CoreConfig
 from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
 from orbit_net._cluster.raft.core.log import install, match_entries
 from orbit_net._cluster.raft.core.messages import (

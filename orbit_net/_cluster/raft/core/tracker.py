@@ -13,7 +13,7 @@ from orbit_net._cluster.raft.core.quorum import Verdict
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from orbit_net._cluster.raft.core.config import CoreConfig
+    from orbit_net._cluster.feature_settings import CoreConfig
     from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
     from orbit_net._cluster.raft.core.log import RaftLog
     from orbit_net._cluster.raft.core.messages import AppendEntriesResponse, Message

@@ -25,7 +25,7 @@ from orbit_net.errors import TransactionRefused
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from orbit_net._cluster.transactions.core.config import TransactionConfig
+    from orbit_net._cluster.feature_settings import TransactionConfig
     from orbit_net._cluster.transactions.core.messages import Acknowledge, TransactionOperation, Vote
     from orbit_net._cluster.transactions.core.records import StoredDecisions
     from orbit_net._cluster.transactions.core.step import News

@@ -9,7 +9,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.transactions.core.config import ParticipantConfig
+    from orbit_net._cluster.feature_settings import ParticipantConfig
     from orbit_net._cluster.transactions.core.history import Name
     from orbit_net._cluster.transactions.core.messages import TransactionOperation
     from orbit_net._cluster.transactions.transaction_id import TransactionId

@@ -45,8 +45,8 @@ from orbit_net.errors import InvocationFailed, TransactionRefused
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from orbit_net._cluster.feature_settings import ParticipantConfig
     from orbit_net._cluster.transactions.behaviour import Behaviour
-    from orbit_net._cluster.transactions.core.config import ParticipantConfig
     from orbit_net._cluster.transactions.core.history import Name
     from orbit_net._cluster.transactions.core.messages import TransactionOperation
     from orbit_net._cluster.transactions.transaction_id import TransactionId
