@@ -278,7 +278,7 @@ async def test_shard_map_and_backup_of_release_0_2_0_load_with_all_shards_and_st
     """The backup is of nodes a and b. The folder is that of a, after b was removed."""
     purses = [bank_node.purse(key) for key in (*"abcdefghijkl", *range(6))]
     async with bank(unpack("0.2.0", tmp_path), name, backup) as node, Channel(node.address) as channel:
-        assert node._parts.homes.core.owned == {NodeId("a"), NodeId("b")}
+        assert node._standby.get().homes.core.owned == {NodeId("a"), NodeId("b")}
         assert await node.transactions.coordinator.snapshot(purses) == dict.fromkeys(purses, 105)
         assert (await KvStub(channel).range(RangeRequest(key=b"key"))).kvs[0].value == b"v"
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from os import PathLike
 
     from orbit_net._cluster.homes.core import View
+    from orbit_net._cluster.wal import RecordLog
     from orbit_net.client import Channel
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.security import ClusterSecurity
@@ -137,11 +138,20 @@ class HomeDirectory:
             )
         if not has_log:
             await transactions.open()
+        self._begin()
+        if self.transactional:
+            await self.update()
+
+    def resume(self, log: RecordLog | None) -> None:
+        """Open without I/O, after the transactions have. See :meth:`RecordStore.adopt` for ``log``."""
+        if self._store is not None and log is not None:
+            self.core.record = self._store.adopt(log)
+        self._begin()
+
+    def _begin(self) -> None:
         self.core.log_id = self.custody.log_id or MEMORY
         self._checked = len(self.addresses) == 1
         self._refresh()
-        if self.transactional:
-            await self.update()
 
     async def aclose(self) -> None:
         """Close the record's log."""

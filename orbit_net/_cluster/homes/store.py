@@ -48,6 +48,11 @@ class RecordStore:
             self.save(record)
         return record
 
+    def adopt(self, log: RecordLog) -> Record:
+        """Instead of :meth:`load`, take over a loaded log that has at most the record of a new folder. No I/O."""
+        self._log = log
+        return Record(fresh=not log.fresh)
+
     def _decode(self, data: dict[str, Any]) -> Record:
         if data.pop("format") != _FORMAT:
             raise StorageError(f"{self._log.path} has a newer format: use the version of orbit_net that wrote it")

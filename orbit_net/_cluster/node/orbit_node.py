@@ -7,29 +7,28 @@ import logging
 from contextvars import Context
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
 from anyio import to_thread
 
 from orbit_net._base.aio.closing import run_close, wait_for_close
 from orbit_net._base.aio.lifecycle import close_in_turn, opening
-from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._cluster.actors.actor_type import is_typed
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
-from orbit_net._cluster.node.homes_service import HomesService
-from orbit_net._cluster.node.link_states import LinkStates
 from orbit_net._cluster.node.operator_service import OperatorService
-from orbit_net._cluster.node.parts import info_of, new_parts, new_transport, server_settings
-from orbit_net._cluster.node.readiness import LeaderWatch, Readiness, Stage
-from orbit_net._cluster.node.removal import watch_membership
+from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
+from orbit_net._cluster.node.readiness import Readiness, Stage
+from orbit_net._cluster.node.report import LinkStates
 from orbit_net._cluster.node.schemas import check_schemas, shapes_of, watch_schemas
 from orbit_net._cluster.node.shutdown import Shutdown
-from orbit_net._cluster.node.state import StoreKind, state_keys
+from orbit_net._cluster.node.standby import Standby
+from orbit_net._cluster.node.state import StoreKind
 from orbit_net._cluster.node.state_service import StateService
 from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
@@ -39,7 +38,6 @@ from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_threa
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
-from orbit_net.raft import RaftService
 from orbit_net.reflection import Reflection
 from orbit_net.server import Server
 from orbit_net.telemetry import Metrics
@@ -49,12 +47,11 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from orbit_net._base.aio.closing import Caller
+    from orbit_net._cluster.node.features.transactions import TransactionFeature
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.interceptor import Interceptor
-    from orbit_net.keyspace import Keyspace
     from orbit_net.messaging import ActorNode
     from orbit_net.model import AddressableReference, NodeId, NodeInfo
-    from orbit_net.net import Peer
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import ServerStream
     from orbit_net.telemetry.prometheus import MetricsServer
@@ -96,67 +93,69 @@ class OrbitNode(Openable):
         instance("config", config, NodeConfig, optional=False)
         self.config = config
         self.metrics = Metrics()
-        leader_changed = Signal()
-        parts = new_parts(config, self.metrics, state_machine=state_machine, handlers=[LeaderWatch(leader_changed)])
+        parts = new_parts(config, self.metrics, state_machine)
         self._parts = parts
         self.actors: ActorNode = parts.actors
         self.actors._checks_shapes = False  # noqa: SLF001 - not public
-        self.transactions: TransactionNode = parts.transactions
-        self.raft: RaftConsensus | None = parts.raft
         self.directory = parts.directory
         self.health = HealthRegistry()
         self._links = LinkStates()
-        self._readiness = Readiness(parts, self.health, service_names(services), leader_changed)
-        self._operators = OperatorService(parts, self._readiness, self._links, self.leave)
-        self._homes_service = HomesService(parts, self._operators)
-        self.server = self._new_server(services, interceptors)
+        self._readiness = Readiness(parts, self.health, service_names(services))
+        self._operators = OperatorService(parts, self._readiness, self._links, self.leave, self._load_transactions)
+        self.raft: RaftConsensus | None = None
+        if config.has_raft:
+            from orbit_net._cluster.node.features.raft import RaftFeature  # noqa: PLC0415 - only if configured
+
+            raft = RaftFeature(parts, self._readiness, self._operators, self._fail)
+            parts.features.append(raft)
+            self.raft = raft.raft
+        channelz = ChannelzRegistry()
+        self._standby = Standby(parts, self._operators, channelz)
+        parts.features.append(self._standby)
+        self.server = channelz.add(self._new_server(services, interceptors, channelz))
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
         self._tasks = TaskOwner("a node")
-        self._has_durable = False
         self._store_host = StoreHost(parts, self._readiness)
-        if parts.keyspace is not None:
-            parts.keyspace._guard.restrict(state_keys(config).root, self._may_access_state)  # noqa: SLF001 - not public
         self._failure: OrbitError | None = None
         self._joining: anyio.CancelScope | None = None
 
     def _new_server(
-        self, services: Collection[Any], interceptors: Sequence[Interceptor[ServerStream[Any, Any]]]
+        self,
+        services: Collection[Any],
+        interceptors: Sequence[Interceptor[ServerStream[Any, Any]]],
+        channelz: ChannelzRegistry,
     ) -> Server:
         config, security = self.config, self.config.security
         served: list[Any] = [
             self.actors.service,
-            self.transactions.service,
+            self._standby.service,
             OrbitHealthService(self.health),
             GrpcHealthService(self.health),
             self._operators,
-            self._homes_service,
+            self._standby.homes_service,
             StateService(self._parts, self._operators),
             *services,
+            *(service for feature in self._parts.features for service in feature.services),
         ]
-        if self.raft is not None:
-            served.append(RaftService(self.raft))
-        if self._parts.keyspace is not None:
-            served += self._parts.keyspace.services
         if security is not None and security.secret is not None:
             served.append(security.service)
-        registry = ChannelzRegistry()
         if config.telemetry.channelz:
-            served.append(Channelz(registry))
+            served.append(Channelz(channelz))
         if config.telemetry.reflection:
             served.append(Reflection(served))
         tls = None if security is None else security.tls
-        server = Server(
+        return Server(
             served, settings=server_settings(config), tls=tls, interceptors=interceptors, web=config.web or False
         )
-        registry.add(self.transactions.sender.pool)
-        return registry.add(server)
 
-    def _may_access_state(self, peer: Peer) -> bool:
-        """Return whether a client may use the state store's keys. They are ordinary keys until they are needed."""
-        keys = cast("Keyspace", self._parts.state_machine).versions
-        is_needed = self._has_durable or keys.get(state_keys(self.config).format) is not None
-        return not is_needed or self._operators.is_operator(peer)
+    async def _load_transactions(self) -> TransactionFeature:
+        return await self._standby.load()
+
+    @property
+    def transactions(self) -> TransactionNode:
+        """The node's coordinator and participants of two-phase commit."""
+        return self._standby.get().node
 
     @property
     def node_id(self) -> NodeId:
@@ -191,7 +190,7 @@ class OrbitNode(Openable):
 
             if is_durable(actor_class):
                 self._parts.store.check(actor_class)
-                self._has_durable = True
+                self._parts.store.is_needed = True
         self.actors.register(actor_class, name=name, factory=factory)
         self._store_host.offer_types()
         if self._tasks.opened:
@@ -204,7 +203,7 @@ class OrbitNode(Openable):
         nodes must register the same types.
         """
         self.transactions.register(actor_type, behaviour)
-        self._parts.homes.host(actor_type)
+        self._standby.get().homes.host(actor_type)
 
     def take_part(self, actor_type: str, behaviour: Behaviour) -> None:
         """Register an actor type as a transaction participant. This is an alias of :meth:`register_participant`."""
@@ -235,13 +234,9 @@ class OrbitNode(Openable):
             self.metrics.open()
         else:
             await self._page.open()
-        if self.raft is not None:
-            await self.raft.open()
-            if self._parts.keyspace is not None:
-                await self._parts.keyspace.open()
-            await self.raft.start(new_transport(self.config))
         # The logs are recovered before any call is served. Actors open last, so that they close first.
-        await self._parts.homes.open(self.transactions)
+        for feature in self._parts.features:
+            await feature.open()
         await self.server.open()
         await self._open_store()
         await self.actors.open()
@@ -252,19 +247,14 @@ class OrbitNode(Openable):
         self._parts.store.set_address(info.target)
         if isinstance(self.directory, PeerDirectory):
             await self.directory.join(info)  # a static directory never blocks
-        if self._parts.keyspace is not None:
-            self._parts.keyspace.update_node_address(self.node_id, info.target)
         _log.info("%s is listening on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})
         self._tasks.start_soon(self._readiness.run)
-        for task in (self._parts.homes.run, self._parts.homes.channels.watch, self._homes_service.resume_moves):
-            self._tasks.start_soon(task)
+        for feature in self._parts.features:
+            feature.start(self._tasks)
         if self._parts.store.guard is not None:
             self._tasks.start_soon(self._parts.store.guard.run, self._store_host)
         self._tasks.start_soon(self._join, info)
         self._tasks.start_soon(self._parts.unhosted.run)
-        if self.raft is not None:
-            self._tasks.start_soon(self._watch_raft, self.raft)
-            self._tasks.start_soon(watch_membership, self._parts, self.raft, self._readiness)
 
     async def _open_store(self) -> None:
         """Open the state store. One that is down may come up later, so only a wrong or unusable one is an error."""
@@ -273,9 +263,9 @@ class OrbitNode(Openable):
             return
         await store.database.open()
         await store.guard.open()
-        if store.kind is StoreKind.POSTGRES or (store.kind is StoreKind.SQLITE and self._has_durable):
+        if store.kind is StoreKind.POSTGRES or (store.kind is StoreKind.SQLITE and store.is_needed):
             try:
-                await (store.guard.check_at_start() if self._has_durable else store.database.prepare())
+                await (store.guard.check_at_start() if store.is_needed else store.database.prepare())
                 if (shapes := shapes_of(self._parts)) is not None:
                     await shapes.check(store.database)  # they are recorded once the peers have confirmed the store
             except Unusable:
@@ -287,8 +277,9 @@ class OrbitNode(Openable):
         with anyio.CancelScope() as self._joining:
             await self.directory.join(info)
             self._store_host.set_joined()
-            await self._parts.homes.wait_checked()
-            if self._has_durable and self._parts.store.guard is not None:
+            for feature in self._parts.features:
+                await feature.wait_joined()
+            if self._parts.store.is_needed and self._parts.store.guard is not None:
                 await self._parts.store.guard.wait_checked()
             await self._stop_if_refused(check_schemas)
         if self.stage is Stage.STARTING:
@@ -303,17 +294,13 @@ class OrbitNode(Openable):
                 await check(self._parts)
         except ConfigurationError as error:
             _log.error("%s is shutting down because of its actor classes: %s", self.node_id, error)
-            self._failure = self._readiness.refusal = error
-            self.leave()
+            self._readiness.refusal = error
+            self._fail(error)
 
-    async def _watch_raft(self, raft: RaftConsensus) -> None:
-        """Shut the node down if Raft fails: only a restart can help."""
-        try:
-            await raft.wait_stopped()
-        except OrbitError as error:
-            _log.error("%s is shutting down because Raft failed: %s", self.node_id, error)
-            self._failure = error
-            self.leave()
+    def _fail(self, error: OrbitError) -> None:
+        """Shut the node down, and make :meth:`run` raise ``error``."""
+        self._failure = error
+        self.leave()
 
     async def aclose(self) -> None:
         """Stop the node immediately. Call :meth:`drain` first for a graceful shutdown."""
@@ -331,11 +318,7 @@ class OrbitNode(Openable):
             closers.append(self._parts.store.database.aclose)
         if not isinstance(self.directory, PeerDirectory):
             closers.append(self.directory.aclose)
-        closers += [self.server.aclose, self.transactions.aclose, self._parts.homes.aclose]
-        if self._parts.keyspace is not None:
-            closers.append(self._parts.keyspace.aclose)
-        if self.raft is not None:
-            closers.append(self.raft.aclose)
+        closers += [self.server.aclose, *(feature.aclose for feature in reversed(self._parts.features))]
         if self._page is not None:
             closers.append(self._page.aclose)
         try:

@@ -48,13 +48,6 @@ async def peer_reports(parts: NodeParts) -> dict[NodeId, GetReportResponse]:
     return await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
 
 
-async def leader_members(parts: NodeParts) -> set[str] | None:
-    """Return the names of the Raft members according to the leader, or None if no peer responds as the leader."""
-    reports = await peer_reports(parts)
-    leaders = [report.raft for report in reports.values() if report.raft is not None and report.raft.role == "leader"]
-    return {member.node_id for member in max(leaders, key=lambda raft: raft.term).members} if leaders else None
-
-
 async def store_reports(parts: NodeParts, kept: CallChannels | None = None) -> dict[NodeId, StoreReport]:
     """Return the state store of each peer that responds. It is empty if the peer uses none, or is of version 0.2.0.
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 import orbit_net
+from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net._cluster.node.schemas import schema_warnings, shapes_of
-from orbit_net.errors import ConfigurationError
-from orbit_net.model import NodeId
+from orbit_net.observe import BreakerStateChanged, Observation, SubchannelChanged, observe
 from orbit_net.proto.orbit.node import (
     ActorReport,
     GetReportResponse,
@@ -19,22 +18,17 @@ from orbit_net.proto.orbit.node import (
     MemberReport,
     MethodReport,
     NodePhase,
-    RaftMemberReport,
-    RaftReport,
     StoreReport,
     TransactionReport,
 )
-from orbit_net.raft import Role
 from orbit_net.telemetry.registry import OTHER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from orbit_net._base.observe.histogram import Histogram
-    from orbit_net._cluster.node.link_states import LinkStates
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.node.store_guard import StoreGuard
-    from orbit_net.raft import RaftConsensus
     from orbit_net.telemetry.registry import Readings
 
 
@@ -46,14 +40,56 @@ _PHASES: Final = {
 }
 _SCHEME: Final = "dns:///"
 """The scheme that metric labels put before ``host:port`` (gRFC A66)."""
-_ROLES: Final = {"pre-candidate": "candidate"}
+_MAX_TARGETS: Final = 1_000
+"""The maximum number of targets that are tracked."""
+_BEST_FIRST: Final = ("ready", "connecting", "transient failure", "idle")
+
+
+class LinkStates:
+    """Tracks the connectivity and circuit breaker states of this process's outgoing connections, while it is open."""
+
+    def __init__(self) -> None:
+        self.breakers: BoundedDict[str, str] = BoundedDict(_MAX_TARGETS)
+        """The state of each circuit breaker that has ever changed state."""
+        self._states: BoundedDict[str, Counter[str]] = BoundedDict(_MAX_TARGETS)
+        self._observations: list[Observation] = []
+
+    def open(self) -> None:
+        """Start observing."""
+        self._observations = [observe(self._note, SubchannelChanged), observe(self._move, BreakerStateChanged)]
+
+    def close(self) -> None:
+        """Stop observing. Idempotent."""
+        while self._observations:
+            self._observations.pop().close()
+
+    def _note(self, event: SubchannelChanged) -> None:
+        states = self._states.get(event.target)
+        if states is None:
+            states = self._states[event.target] = Counter()
+        # Each connection to a target has its own state. No event reports the initial one.
+        if states[event.before]:
+            states[event.before] -= 1
+        if event.after != "shutdown":
+            states[event.after] += 1
+
+    def _move(self, event: BreakerStateChanged) -> None:
+        self.breakers[event.target] = event.after
+
+    def of(self, target: str) -> str:
+        """Return the best state of the connections to a target. Without any it is ``idle``: the next call connects."""
+        states = self._states.get(target) or Counter()
+        return next((state for state in _BEST_FIRST if states[state]), "idle")
+
+    def __repr__(self) -> str:
+        return f"<LinkStates of {len(self._states)} targets>"
 
 
 def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, uptime: float) -> GetReportResponse:
     """Return the node's current status report."""
     counted = {instrument.name: readings for instrument, readings in parts.metrics.families()}
     guard = parts.store.guard
-    return GetReportResponse(
+    report = GetReportResponse(
         node_id=parts.node_id.key,
         namespace=parts.node_id.namespace,
         version=orbit_net.__version__,
@@ -61,18 +97,20 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         uptime=uptime,
         phase=_PHASES[readiness.stage],
         not_ready=readiness.reasons(),
-        degraded=parts.homes.degraded() + ([] if guard is None else guard.health.degraded()),
         warnings=parts.unhosted.warnings()
         + schema_warnings(parts)
         + ([] if guard is None else guard.health.warnings()),
         store=None if guard is None or not guard.is_active else _store(guard),
-        raft=None if parts.raft is None else _raft(parts.raft, readiness),
         members=_members(parts),
         links=_links(counted["grpc.client.call.duration"], links),
         methods=_methods(counted["grpc.server.call.duration"]),
         actors=_actors(parts, counted["orbit.invocation.duration"]),
-        transactions=_transactions(parts, counted["orbit.transaction.phase"]),
+        transactions=_transactions(counted["orbit.transaction.phase"]),
     )
+    for feature in parts.features:
+        feature.report(report)
+    report.degraded += [] if guard is None else guard.health.degraded()
+    return report
 
 
 def _store(guard: StoreGuard) -> StoreReport:
@@ -84,31 +122,6 @@ def _store(guard: StoreGuard) -> StoreReport:
         serving=claim.is_serving,
         health=guard.health.condition,
         withdrawn_types=sorted(guard.health.withdrawn),
-    )
-
-
-def _raft(raft: RaftConsensus, readiness: Readiness) -> RaftReport | None:
-    try:
-        status = raft.status()
-    except ConfigurationError:  # Raft has not loaded its log yet
-        return None
-    own, membership = str(raft.node_id), status.membership
-    role = "learner" if own in membership.learners else status.role.value
-    matches = {**status.matches, own: status.last_index} if status.role is Role.LEADER else {}
-    return RaftReport(
-        role=_ROLES.get(role, role),
-        term=status.term,
-        leader="" if status.leader is None else NodeId.parse(status.leader).key,
-        last_index=status.last_index,
-        commit_index=status.commit,
-        applied_index=status.applied,
-        catching_up=readiness.catch_up is not None and not readiness.catch_up.is_done,
-        members=[
-            RaftMemberReport(
-                node_id=NodeId.parse(name).key, votes=name in membership.voters, match_index=matches.get(name, 0)
-            )
-            for name in sorted(membership.members)
-        ],
     )
 
 
@@ -179,20 +192,12 @@ def _actors(parts: NodeParts, invocations: Readings) -> list[ActorReport]:
     ]
 
 
-def _transactions(parts: NodeParts, phases: Readings) -> TransactionReport:
+def _transactions(phases: Readings) -> TransactionReport:
     ended: Counter[str] = Counter()
     for (role, phase, outcome), histogram in phases:
         if (role, phase) == ("coordinator", "end"):
             ended[outcome] += sum(_histogram(histogram).counts)
-    node = parts.transactions
-    doubts = [identity.created_at for identity in node.participants.in_doubt_transactions]
-    return TransactionReport(
-        coordinated=node.coordinator.under_way,
-        committed=ended["committed"],
-        aborted=ended.total() - ended["committed"],
-        in_doubt=len(doubts),
-        oldest_in_doubt=max(0.0, time.time() - min(doubts) / 1_000) if doubts else 0.0,
-    )
+    return TransactionReport(committed=ended["committed"], aborted=ended.total() - ended["committed"])
 
 
 def _histogram(reading: Any) -> Histogram:

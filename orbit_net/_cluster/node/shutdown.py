@@ -9,24 +9,19 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._cluster.node.peer_probe import peer_statuses
-from orbit_net._cluster.node.raft_probe import quorum_warning
 from orbit_net._cluster.node.readiness import Readiness, Stage
-from orbit_net.errors import OrbitError, ProposalDropped
+from orbit_net.errors import OrbitError
 from orbit_net.model import NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.parts import NodeParts
-    from orbit_net.model import NodeId
-    from orbit_net.raft import RaftConsensus
     from orbit_net.server import Server
 
 
 _log: Final = logging.getLogger("orbit_net.node")
 
-_PAUSE: Final = 0.05
-"""Seconds between attempts to transfer leadership: about one heartbeat."""
 _POLL: Final = 0.2
 """Seconds between two requests for the status of peers that are shutting down."""
 _SIGNAL_SKEW: Final = 1.0
@@ -58,14 +53,15 @@ class Shutdown:
         try:
             with anyio.CancelScope() as self._scope:
                 noticed = anyio.current_time() + limits.notice
-                if (warning := await quorum_warning(self._parts)) is not None:
+                for warning in await drain_warnings(self._parts):
                     node = self._parts.node_id
                     _log.warning("%s is shutting down: %s", node, warning, extra={"node": str(node)})
                 if limits.notice:
                     await self._step("notice", inf, lambda: anyio.sleep_until(noticed))
                 self._parts.actors.status = NodeStatus.DRAINING  # from now on, peers that shut down wait for this node
-                if self._parts.raft is not None:
-                    await self._step("leadership", limits.leadership, self._hand_over_leadership)
+                for feature in self._parts.features:
+                    for step in feature.drain_steps:
+                        await self._step(*step)
                 end = anyio.current_time() + limits.actors + limits.calls
                 reserve = _LAST_CALLS * limits.calls
 
@@ -115,41 +111,16 @@ class Shutdown:
 
     async def _wait_for_peers(self) -> None:
         self._parts.actors.status = NodeStatus.STOPPED  # also after a failed drain: peers must not wait for this node
-        raft, started = self._parts.raft, anyio.current_time()
-        voters = [] if raft is None else raft.get_cluster_nodes()
+        started, features = anyio.current_time(), self._parts.features
         while True:
             statuses = await peer_statuses(self._parts)
-            active = sum(statuses.get(voter) is NodeStatus.ACTIVE for voter in voters)
-            # Leaving now would take the majority from the rest, whose signals may be on their way.
-            early = 0 < active <= len(voters) // 2 and anyio.current_time() < started + _SIGNAL_SKEW
+            # The signals of the peers that need this node may be on their way.
+            early = anyio.current_time() < started + _SIGNAL_SKEW and any(one.is_needed(statuses) for one in features)
             if not early and NodeStatus.DRAINING not in statuses.values():
                 return
             await anyio.sleep(_POLL)
 
-    async def _hand_over_leadership(self) -> None:
-        raft = self._parts.raft
-        assert raft is not None
-        while raft.is_leader():
-            statuses = await peer_statuses(self._parts)
-            successors = [
-                node for node in _successors(raft) if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE
-            ]
-            if not successors:
-                return
-            for successor in successors:
-                try:
-                    await raft.transfer_leadership(successor)
-                    _log.info(
-                        "%s is shutting down: Raft leadership was transferred to %s", self._parts.node_id, successor
-                    )
-                    break
-                except ProposalDropped as error:
-                    _log.debug("%s", error)
-            await anyio.sleep(_PAUSE)
 
-
-def _successors(raft: RaftConsensus) -> list[NodeId]:
-    """Return the other voters, the most up-to-date first."""
-    matches = raft.status().matches
-    others = [node for node in raft.get_cluster_nodes() if node != raft.node_id]
-    return sorted(others, key=lambda node: matches.get(str(node), 0), reverse=True)
+async def drain_warnings(parts: NodeParts) -> list[str]:
+    """Return what the cluster loses if the node stops now, such as Raft's quorum."""
+    return [warning for feature in parts.features if (warning := await feature.drain_warning())]

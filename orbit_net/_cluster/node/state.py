@@ -121,6 +121,8 @@ class NodeStore:
         self.guard = None if self.database is None else StoreGuard(config, self.database, file)
         self.store = MemoryStore() if self.kind is StoreKind.MEMORY else self.guard
         """The store as actors use it."""
+        self.is_needed = False
+        """Whether a durable actor class is registered."""
 
     def check(self, actor_class: type) -> None:
         """Raise :class:`ConfigurationError` unless this node can host a durable actor class."""

@@ -6,7 +6,7 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._cluster.node.catch_up import CatchUp, LeaderLog
+from orbit_net._cluster.node.features.raft_probe import CatchUp, LeaderLog
 from orbit_net._cluster.raft.consensus import Position
 from orbit_net.client import Channel
 from orbit_net.health import ServingStatus

@@ -102,7 +102,7 @@ class Nodes:
         return [found[each] for each in purses]
 
     def stored_on(self, name):
-        return [each for each in PURSES if self[name]._parts.homes.cached_owner(each) == NodeId(name)]
+        return [each for each in PURSES if self[name]._standby.get().homes.cached_owner(each) == NodeId(name)]
 
 
 RAFT = '[directory]\nkind = "raft"\nlease = 30\n[raft]\nelection_timeout = [0.5, 1.0]\n'
@@ -277,7 +277,7 @@ async def test_2pc_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsy
 async def test_in_doubt_transaction_fails_backup_and_member_removal_and_the_node_keeps_serving(
     tmp_path, monkeypatch, capsys, command
 ):
-    monkeypatch.setattr("orbit_net._cluster.node.homes_service._DRAIN", 0.05)
+    monkeypatch.setattr("orbit_net._cluster.node.features.homes_service._DRAIN", 0.05)
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         operations = [TransactionOperation("1", purse("stuck"), "change", 1)]
@@ -294,7 +294,7 @@ async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credent
         await nodes.fill("a")
         assert await nodes.cli("members remove @ b", "a") == 0
         monkeypatch.setattr("orbit_net._cluster.node.operator_service._is_local", lambda peer: False)
-        view = view_to_proto(nodes["b"]._parts.homes.core.view)
+        view = view_to_proto(nodes["b"]._standby.get().homes.core.view)
         async with Channel(nodes.at["a"]) as channel:
             stub = HomesServiceStub(channel)
             for call in (

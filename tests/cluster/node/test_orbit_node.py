@@ -248,7 +248,7 @@ async def test_coordinator_lists_an_active_transaction_until_it_ends():
 async def test_transaction_list_is_oldest_first_and_flags_truncation(monkeypatch):
     seconds = count(1_000)
     clocks = SimpleNamespace(time=lambda: next(seconds), monotonic=time.monotonic)
-    monkeypatch.setattr("orbit_net._cluster.node.operator_service.time", clocks)
+    monkeypatch.setattr("orbit_net._cluster.node.features.transactions.time", clocks)
     node = OrbitNode(config())
     node.take_part("Purse", Purse())
     async with operated(node) as operator:

@@ -134,7 +134,7 @@ async def fill(node, kind, actors):
     """Store records without the work of a commit for each."""
     store, config = node.actors.store, node.config
     if kind == "keyspace":
-        keys, versions = state_keys(config), node._parts.state_machine.versions
+        keys, versions = state_keys(config), node._parts.features[0].machine.versions
         value = b'{"fence":"%019d","due":null,"record":%s}' % (0, DATA)
         for actor in actors:
             key = keys.actors + actor.encode()

@@ -13,14 +13,14 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from orbit_net._cluster.homes.encoding import decode_states, view_from_proto
-from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, Record
+from orbit_net._cluster.state.store import Record
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace, read_backup
-from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, SnapshotHead, StatePart
+from orbit_net.proto.orbit.node import SnapshotHead, StatePart
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
     from orbit_net.model import AddressableReference, NodeId
@@ -70,20 +70,6 @@ class Backup:
     def shards(self) -> frozenset[NodeId]:
         """All shards."""
         return frozenset(shard for section in self.sections for shard in section.shards)
-
-
-def actor_parts(records: Iterable[Record]) -> Iterator[StatePart]:
-    """Yield records as parts that stay below any client's limit on messages."""
-    page: list[ActorRecord] = []
-    size = 0
-    for record in records:
-        page.append(ActorRecord(actor=record.actor, data=record.data, due=record.due))
-        size += len(record.data)
-        if size >= MAX_COMMIT_BYTES:
-            yield StatePart(actors=ActorRecords(records=page))
-            page, size = [], 0
-    if page:
-        yield StatePart(actors=ActorRecords(records=page))
 
 
 class BackupWriter:

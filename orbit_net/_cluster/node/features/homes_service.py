@@ -6,7 +6,7 @@ import logging
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import anyio
 import anyio.lowlevel
@@ -17,9 +17,8 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.auth.member_gate import check_authorized, check_claim
 from orbit_net._cluster.homes.core import merge_states, names
 from orbit_net._cluster.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
-from orbit_net._cluster.node.backup.file import actor_parts
-from orbit_net._cluster.raft.state_machine import is_incremental
 from orbit_net._cluster.state.identity import IDENTITY
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES
 from orbit_net._cluster.transactions.core.records import Stored
 from orbit_net._cluster.transactions.core.transaction import Phase
 from orbit_net.errors import (
@@ -27,13 +26,12 @@ from orbit_net.errors import (
     ConfigurationError,
     DecodeError,
     OrbitError,
-    RaftError,
     RpcError,
     StorageError,
     TransactionRefused,
 )
 from orbit_net.model import NodeId
-from orbit_net.proto.orbit.node import ActorRecords, GetHomesResponse, SnapshotHead, StatePart
+from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, GetHomesResponse, SnapshotHead, StatePart
 from orbit_net.proto.orbit.node.services import HomesServiceBase, HomesServiceStub
 from orbit_net.security import MemberGate
 from orbit_net.server import current_call
@@ -42,12 +40,14 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
+    from orbit_net._cluster.homes import HomeDirectory
     from orbit_net._cluster.homes.core import View
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.state.store import Record
     from orbit_net.proto.orbit.node import AcceptLossRequest, BackupRequest, GetHomesRequest, HandOverRequest, HomesView
-    from orbit_net.raft import StateMachine
     from orbit_net.server import ServerStream
+    from orbit_net.transactions import TransactionNode
 
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -67,11 +67,13 @@ _RETRY: Final = 1.0
 class HomesService(HomesServiceBase):
     """Serves other nodes and operators. Operators are authorised by ``operators``; a backup counts as a change."""
 
-    def __init__(self, parts: NodeParts, operators: OperatorService) -> None:
+    def __init__(
+        self, parts: NodeParts, operators: OperatorService, homes: HomeDirectory, transactions: TransactionNode
+    ) -> None:
         security = parts.config.security
-        self.exposed = "they may read, move and discard all transactional state" if security is None else None
         self._parts = parts
-        self._homes = parts.homes
+        self._homes = homes
+        self._transactions = transactions
         self._operators = operators
         # Without security any name can be claimed, and unknown nodes get a more specific response than a rejection.
         self._gate = MemberGate(None, lambda node: security is None or parts.members.is_member(node), security)
@@ -90,13 +92,13 @@ class HomesService(HomesServiceBase):
     async def get_homes(self, request: GetHomesRequest) -> GetHomesResponse:
         """Return this node's view."""
         self._operators.check(changes=False)
-        homes = self._homes
+        homes, has_raft = self._homes, self._parts.config.has_raft
         return GetHomesResponse(
             view=view_to_proto(homes.core.view),
             addresses={str(node): address for node, address in homes.addresses.items()},
             transactional=homes.transactional,
-            raft=self._parts.raft is not None,
-            keyspace=self._parts.keyspace is not None,
+            raft=has_raft,
+            keyspace=has_raft and self._parts.state_machine is None,
             problem=(homes.problem or homes.moving or "") if homes.transactional else "",
         )
 
@@ -107,7 +109,7 @@ class HomesService(HomesServiceBase):
 
     async def _drain_votes(self) -> None:
         """Wait until no transaction is in doubt here. New votes must be rejected already."""
-        participants = self._parts.transactions.participants
+        participants = self._transactions.participants
         if not await _until(lambda: not participants.in_doubt, _DRAIN):
             coordinators = names({identity.coordinator for identity in participants.in_doubt_transactions})
             raise ClusterError(
@@ -189,7 +191,7 @@ class HomesService(HomesServiceBase):
                 _log.log(gate.level(anyio.current_time()), "moving transactional state failed: %s", error)
 
     async def _drain_decisions(self) -> None:
-        coordinator = self._parts.transactions.coordinator
+        coordinator = self._transactions.coordinator
         decided = [each for each in coordinator.unfinished if each.phase is Phase.COMMITTING]
         if not await _until(lambda: not any(each.waiting for each in decided), coordinator.config.resend_max + _DRAIN):
             raise ClusterError(
@@ -289,7 +291,7 @@ class HomesService(HomesServiceBase):
         nowhere. Holding new transactions first only spares them an abort.
         """
         self._operators.check(changes=True)
-        homes, coordinator = self._homes, self._parts.transactions.coordinator
+        homes, coordinator = self._homes, self._transactions.coordinator
 
         async def next_step(*, first: bool = False) -> BackupRequest:
             if not first:
@@ -313,7 +315,7 @@ class HomesService(HomesServiceBase):
                     view, stored = homes.core.view, await homes.custody.export()
                     if homes.transactional and (problem := homes.problem or homes.moving):
                         raise ClusterError(problem)
-                    snapshot = await self._capture_raft()
+                    snapshots = [await feature.snapshot() for feature in self._parts.features]
                     await next_step()
             if pause.cancelled_caught:
                 raise GRPCError(Status.ABORTED, f"the backup paused transactions for {_PAUSE:g} s and was abandoned")
@@ -321,25 +323,26 @@ class HomesService(HomesServiceBase):
                 await stream.send_message(StatePart(actors=ActorRecords()))
                 async with aclosing(store.snapshot()) as pages:
                     async for page in pages:
-                        for part in actor_parts(record for record in page if record.actor != IDENTITY):
+                        for part in _actor_parts(record for record in page if record.actor != IDENTITY):
                             await stream.send_message(part)
-            for parts in (_state_parts(view, Stored(stored.states)), snapshot):
+            replicated = [_snapshot_parts(*snapshot) for snapshot in snapshots if snapshot is not None]
+            for parts in (_state_parts(view, Stored(stored.states)), *replicated):
                 async for part in _paced(parts):
                     await stream.send_message(part)
 
-    async def _capture_raft(self) -> Iterable[StatePart]:
-        """Return a linearizable snapshot of the state machine, or nothing unless this node is the leader."""
-        raft, machine = self._parts.raft, self._parts.state_machine
-        if raft is None or not raft.is_leader():
-            return ()
-        try:
-            await raft.read_index()
-        except RaftError:
-            return ()
-        status = raft.status()
-        head = SnapshotHead(index=status.applied, term=status.term, keyspace=self._parts.keyspace is not None)
-        pieces = machine.snapshot_pieces() if is_incremental(machine) else [cast("StateMachine", machine).snapshot()]
-        return _snapshot_parts(head, pieces)
+
+def _actor_parts(records: Iterable[Record]) -> Iterator[StatePart]:
+    """Yield records as parts that stay below any client's limit on messages."""
+    page: list[ActorRecord] = []
+    size = 0
+    for record in records:
+        page.append(ActorRecord(actor=record.actor, data=record.data, due=record.due))
+        size += len(record.data)
+        if size >= MAX_COMMIT_BYTES:
+            yield StatePart(actors=ActorRecords(records=page))
+            page, size = [], 0
+    if page:
+        yield StatePart(actors=ActorRecords(records=page))
 
 
 def _state_parts(view: View, stored: Stored) -> Iterator[StatePart]:

@@ -1,0 +1,310 @@
+"""Raft as a feature of a node, with the key space unless the program brings its own state machine."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+from time import monotonic
+from typing import TYPE_CHECKING, Final, cast
+
+import anyio
+
+from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._cluster.node.features import Feature
+from orbit_net._cluster.node.features.raft_probe import CatchUp, RaftProbe
+from orbit_net._cluster.node.peer_probe import peer_reports, peer_statuses
+from orbit_net._cluster.node.readiness import Stage
+from orbit_net._cluster.node.state import state_keys
+from orbit_net._cluster.raft.consensus import position
+from orbit_net._cluster.raft.state_machine import is_incremental
+from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
+from orbit_net.keyspace import Keyspace, KeyspaceServer
+from orbit_net.model import NodeId, NodeStatus
+from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport, SnapshotHead
+from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftEventHandler, RaftService, Role
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from orbit_net._base.aio.tasks import Signal, TaskOwner
+    from orbit_net._cluster.node.operator_service import OperatorService
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.readiness import Readiness
+    from orbit_net.net import Peer
+    from orbit_net.proto.orbit.node import GetReportResponse
+    from orbit_net.raft import StateMachine
+
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+_SILENCE: Final = 10.0
+"""Seconds without a response after which Raft reconnects to a peer."""
+_PAUSE: Final = 0.05
+"""Seconds between attempts to transfer leadership: about one heartbeat."""
+_ELECTIONS: Final = 10
+"""Election timeouts without a leader before the node is not ready. A busy machine may need several."""
+_LEARNER: Final = "the node is a Raft learner, so its vote does not count: promote it to a voter"
+_INTERVAL: Final = 0.5
+_REMOVED: Final = (
+    "the node was removed from the cluster, and takes no actors: stop it, or add it with `orbit-net members add`"
+)
+_NOT_ADDED: Final = (
+    "the node was removed from the cluster or not added yet, and takes no actors: see `orbit-net members add`"
+)
+_ROLES: Final = {"pre-candidate": "candidate"}
+
+
+class LeaderWatch(RaftEventHandler):
+    """Sets a signal whenever the Raft leader changes."""
+
+    def __init__(self, leader_changed: Signal) -> None:
+        self._leader_changed = leader_changed
+
+    async def on_leader_elected(self, leader: NodeId, term: int) -> None:
+        """Set the signal."""
+        self._leader_changed.set()
+
+    async def on_leader_lost(self, leader: NodeId, term: int) -> None:
+        """Set the signal."""
+        self._leader_changed.set()
+
+
+class RaftFeature(Feature):
+    """A node's member of the Raft cluster. ``fail`` shuts the node down with an error.
+
+    The node is ready when it has caught up with the leader. A normal election does not affect that: it affects all
+    nodes together, so health-checking clients would have no backend left.
+    """
+
+    def __init__(
+        self, parts: NodeParts, readiness: Readiness, operators: OperatorService, fail: Callable[[OrbitError], None]
+    ) -> None:
+        config, members = parts.config, parts.members
+        self._parts = parts
+        self._readiness = readiness
+        self._fail = fail
+        keys = Keyspace()
+        self.machine = keys if parts.state_machine is None else parts.state_machine
+        folder = None if config.folder is None else Path(config.folder, "raft")
+        self.raft = raft = RaftConsensus(
+            config.node_id,
+            [] if config.node.joins else list(members.peers) or [config.node_id],
+            config.raft,
+            state_machine=self.machine,
+            storage=None if folder is None else DurableStorage(folder, replace_damaged=config.node.replace_damaged),
+            handlers=[LeaderWatch(readiness.recheck)],
+            security=config.security,
+        )
+        self._keyspace = self._new_keyspace(keys, operators) if self.machine is keys else None
+        self.services = [RaftService(raft), *(() if self._keyspace is None else self._keyspace.services)]
+        self.drain_steps = [("leadership", config.drain.leadership, self._hand_over_leadership)]
+        members.agreed, members.added = lambda: raft.recognition.members, self._addresses
+        self._probe = RaftProbe(parts, raft)
+        self._catch_up = CatchUp(partial(position, raft), self._probe.leader_log)
+        self._led_at = -inf
+        self._removed: str | None = None
+        """The reason to report while the node is not a member."""
+
+    def _new_keyspace(self, keys: Keyspace, operators: OperatorService) -> KeyspaceServer:
+        parts, state = self._parts, state_keys(self._parts.config)
+
+        def may_access_state(peer: Peer) -> bool:
+            """The state store's keys are ordinary keys until they are needed."""
+            is_needed = parts.store.is_needed or keys.versions.get(state.format) is not None
+            return not is_needed or operators.is_operator(peer)
+
+        server = KeyspaceServer(self.raft, keys, addresses=dict(parts.members.peers))
+        server._guard.restrict(state.root, may_access_state)  # noqa: SLF001 - not public
+        cluster = server._cluster  # noqa: SLF001 - not public
+        cluster.removal_objection = lambda node: parts.members.removal_objection(node)
+        cluster.check_operator = operators.check_operator  # a client that could add itself would pass as a member
+        return server
+
+    def _addresses(self) -> dict[NodeId, str]:
+        try:
+            return {NodeId.parse(name): at for name, at in self.raft.status().membership.addresses if at}
+        except ConfigurationError:  # Raft has not read its log yet
+            return {}
+
+    # --- lifecycle -------------------------------------------------------------------------------
+
+    async def open(self) -> None:
+        """Recover the log, and start Raft."""
+        await self.raft.open()
+        if self._keyspace is not None:
+            await self._keyspace.open()
+        transport, peers = self._parts.config.transport, dict(self._parts.members.peers)
+        silence = min(_SILENCE, transport.request_timeout)
+        await self.raft.start(GrpcRaftTransport(self.raft.node_id, peers, request_timeout=silence, config=transport))
+
+    def start(self, tasks: TaskOwner) -> None:
+        """Follow the leader's log, Raft's failure and the node's membership."""
+        if self._keyspace is not None:
+            self._keyspace.update_node_address(self.raft.node_id, self._parts.members.address)
+        for task in (self._follow_leader, self._watch_failure, self._watch_membership):
+            tasks.start_soon(task)
+
+    async def aclose(self) -> None:
+        """Close the key space, then Raft."""
+        await close_in_turn(*(part.aclose for part in (self._keyspace, self.raft) if part is not None))
+
+    async def _follow_leader(self) -> None:
+        async with self._probe.channels:
+            await self._catch_up.run(self._readiness.update)
+
+    async def _watch_failure(self) -> None:
+        try:
+            await self.raft.wait_stopped()
+        except OrbitError as error:  # only a restart can help
+            _log.error("%s is shutting down because Raft failed: %s", self.raft.node_id, error)
+            self._fail(error)
+
+    # --- membership ------------------------------------------------------------------------------
+
+    async def _watch_membership(self) -> None:
+        """Hand the actors over when the node is removed, and take actors again when it is added.
+
+        The node keeps running: it may hold transactional state, and a supervisor would only restart it.
+        """
+        parts, was_member = self._parts, False
+        while True:
+            await anyio.sleep(_INTERVAL)
+            is_member = await self._is_member()
+            if self._readiness.stage in (Stage.LEAVING, Stage.GONE):
+                return
+            if is_member:
+                was_member = True
+                if self._removed is not None:
+                    self._removed = None
+                    await self._publish(NodeStatus.ACTIVE, NodeStatus.ACTIVE)
+            elif is_member is not None:
+                if self._removed is None:
+                    self._removed = _REMOVED if was_member or not parts.config.node.joins else _NOT_ADDED
+                    node, extra = parts.node_id, {"node": str(parts.node_id)}
+                    _log.warning("%s is not a member of the Raft cluster: %s", node, self._removed, extra=extra)
+                # Repeated, because the node may register in the directory later. It keeps its lease, so that its actors
+                # can run on_deactivate.
+                parts.actors.actors.deactivate_all()
+                status = NodeStatus.DRAINING if len(parts.actors.actors) else NodeStatus.STOPPED
+                await self._publish(status, NodeStatus.DRAINING)
+
+    async def _is_member(self) -> bool | None:
+        """Return whether this node is a voter or a learner; None while that is not known."""
+        own, members = self.raft.node_id, self.raft.status().membership.members
+        if members and str(own) not in members:
+            return False
+        if self.raft.get_leader() is not None:
+            return True if members else None
+        # A node that was removed while it was down never receives the entry that removes it.
+        reports = [report.raft for report in (await peer_reports(self._parts)).values()]
+        leaders = [report for report in reports if report is not None and report.role == "leader"]
+        if not leaders:
+            return None
+        return any(member.node_id == own.key for member in max(leaders, key=lambda report: report.term).members)
+
+    async def _publish(self, status: NodeStatus, in_directory: NodeStatus) -> None:
+        parts = self._parts
+        changed, parts.actors.status = parts.actors.status is not status, status
+        with suppress(OrbitError):  # the directory writes it again with its next keepalive
+            await parts.directory.set_status(in_directory)
+        if changed:
+            await parts.actors.announce()
+
+    # --- readiness and status --------------------------------------------------------------------
+
+    def not_ready(self) -> str | None:
+        """Return a reason if the node was removed, has long had no leader, or is behind."""
+        if self._removed is not None:
+            return self._removed
+        now = monotonic()
+        if self.raft.get_leader() is not None:
+            self._led_at = now
+        if now - self._led_at > _ELECTIONS * self._parts.config.raft.election_timeout[1]:
+            self._catch_up.reset()  # the others may be committing without this node
+            return "Raft has no known leader"
+        return self._catch_up.reason()
+
+    def not_redundant(self) -> str | None:
+        """Return a reason if the node is a learner."""
+        return _LEARNER if position(self.raft).is_learner else None
+
+    def report(self, report: GetReportResponse) -> None:
+        """Add the role, the indexes and the members."""
+        try:
+            status = self.raft.status()
+        except ConfigurationError:  # Raft has not loaded its log yet
+            return
+        own, membership = str(self.raft.node_id), status.membership
+        role = "learner" if own in membership.learners else status.role.value
+        matches = {**status.matches, own: status.last_index} if status.role is Role.LEADER else {}
+        report.raft = RaftReport(
+            role=_ROLES.get(role, role),
+            term=status.term,
+            leader="" if status.leader is None else NodeId.parse(status.leader).key,
+            last_index=status.last_index,
+            commit_index=status.commit,
+            applied_index=status.applied,
+            catching_up=not self._catch_up.is_done,
+            members=[
+                RaftMemberReport(
+                    node_id=NodeId.parse(name).key, votes=name in membership.voters, match_index=matches.get(name, 0)
+                )
+                for name in sorted(membership.members)
+            ],
+        )
+
+    async def snapshot(self) -> tuple[SnapshotHead, Iterable[bytes]] | None:
+        """Return a linearizable snapshot of the state machine, if this node is the leader."""
+        raft, machine = self.raft, self.machine
+        if not raft.is_leader():
+            return None
+        try:
+            await raft.read_index()
+        except RaftError:
+            return None
+        status = raft.status()
+        pieces = machine.snapshot_pieces() if is_incremental(machine) else [cast("StateMachine", machine).snapshot()]
+        return SnapshotHead(index=status.applied, term=status.term, keyspace=self._keyspace is not None), pieces
+
+    # --- shutdown --------------------------------------------------------------------------------
+
+    async def drain_warning(self) -> str | None:
+        """Return a warning if Raft has no quorum without this node."""
+        probe = RaftProbe(self._parts, self.raft)
+        async with probe.channels:
+            return await probe.quorum_warning()
+
+    def is_needed(self, peers: Mapping[NodeId, NodeStatus]) -> bool:
+        """Return whether leaving would take the majority from the voters that are still active."""
+        voters = self.raft.get_cluster_nodes()
+        return 0 < sum(peers.get(voter) is NodeStatus.ACTIVE for voter in voters) <= len(voters) // 2
+
+    async def _hand_over_leadership(self) -> None:
+        raft = self.raft
+        while raft.is_leader():
+            statuses = await peer_statuses(self._parts)
+            successors = [
+                node for node in _successors(raft) if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE
+            ]
+            if not successors:
+                return
+            for successor in successors:
+                try:
+                    await raft.transfer_leadership(successor)
+                    _log.info(
+                        "%s is shutting down: Raft leadership was transferred to %s", self._parts.node_id, successor
+                    )
+                    break
+                except ProposalDropped as error:
+                    _log.debug("%s", error)
+            await anyio.sleep(_PAUSE)
+
+
+def _successors(raft: RaftConsensus) -> list[NodeId]:
+    """Return the other voters, the most up-to-date first."""
+    matches = raft.status().matches
+    others = [node for node in raft.get_cluster_nodes() if node != raft.node_id]
+    return sorted(others, key=lambda node: matches.get(str(node), 0), reverse=True)

@@ -1,0 +1,223 @@
+"""Two-phase commit as a feature of a node, with the homes of its shards and the operator's commands."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._cluster.homes import HomeDirectory
+from orbit_net._cluster.node.features import Feature
+from orbit_net._cluster.node.features.homes_service import HomesService
+from orbit_net._cluster.transactions import disk
+from orbit_net._cluster.transactions.core.records import Opened
+from orbit_net._rpc.server.server import handlers_by_path
+from orbit_net.errors import StorageError, TransactionRefused
+from orbit_net.proto.orbit.node import ListTransactionsResponse, OpenTransactionReport, ResolveTransactionResponse
+from orbit_net.transactions import Stored, StoredDecisions, TransactionNode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._cluster.node.operator_service import OperatorService
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.standby import UnusedLogs
+    from orbit_net._cluster.wal import RecordLog
+    from orbit_net.errors import OrbitError
+    from orbit_net.model import AddressableReference
+    from orbit_net.proto.orbit.node import GetReportResponse, ListTransactionsRequest, ResolveTransactionRequest
+    from orbit_net.transactions import TransactionId
+
+
+_MAX_TRANSACTIONS: Final = 1_000
+"""The maximum number of transactions in one response."""
+
+
+class TransactionFeature(Feature):
+    """A node's coordinator and participants. ``homes`` places the participants, whose state is on one node's disk.
+
+    ``created`` is the monotonic time at which the node was created.
+    """
+
+    def __init__(self, parts: NodeParts, operators: OperatorService, created: float) -> None:
+        config, members, security = parts.config, parts.members, parts.config.security
+        folder = None if config.folder is None else Path(config.folder, "transactions")
+        self._logs = None if folder is None else (DiskLog(folder / "decisions"), DiskVoteLog(folder / "votes"))
+        decisions, votes = self._logs or (None, None)
+        self.homes = HomeDirectory(
+            parts.node_id,
+            members.peers,
+            members.addresses,
+            joins=config.node.joins,
+            folder=config.folder,
+            security=security,
+        )
+        self.node = TransactionNode(
+            parts.node_id,
+            self.homes,
+            log=decisions,
+            votes=votes,
+            config=config.transactions,
+            participant_config=config.participants,
+            transport=config.transport,
+            security=security,
+        )
+        self.node.service._started = created  # noqa: SLF001 - its health check reports the node's uptime
+        self.homes.guard(self.node)
+        if security is not None:
+            self.node.service.gate.restrict(members.is_member)
+        members.removal_objection = self.homes.removal_objection
+        self._homes_service = HomesService(parts, operators, self.homes, self.node)
+        self.handlers = handlers_by_path([self.node.service, self._homes_service])
+
+    async def open(self) -> None:
+        """Recover the logs."""
+        await self.homes.open(self.node)
+
+    def resume(self, logs: UnusedLogs | None, parent: TaskOwner) -> None:
+        """Open without waiting, in any task of a running node, and take ``logs`` over. ``parent`` gets fatal errors."""
+        if self._logs is not None and logs is not None:
+            self._logs[0].adopt(logs.decisions, logs.opened)
+            self._logs[1].adopt(logs.votes)
+        node, opening = self.node, self.node.open()
+        try:
+            opening.send(None)  # it waits only for logs that block
+        except StopIteration:
+            self.homes.resume(None if logs is None else logs.homes)
+        else:
+            opening.close()
+            raise RuntimeError("internal error: TransactionNode.open() tried to wait, but must complete synchronously")
+        drivers = node.participants._driver, node.coordinator._driver  # noqa: SLF001 - not public
+        for owner in (node.sender.pool._owner, node.sender._tasks, *(each._tasks for each in drivers)):  # noqa: SLF001
+            owner._block, owner._root = _Relay(owner, parent), parent._root  # noqa: SLF001 - not public
+
+    def start(self, tasks: TaskOwner) -> None:
+        """Exchange the homes with the other nodes, and finish interrupted moves."""
+        for task in (self.homes.run, self.homes.channels.watch, self._homes_service.resume_moves):
+            tasks.start_soon(task)
+
+    async def wait_joined(self) -> None:
+        """Wait until the vote log was compared with the records of the other nodes."""
+        await self.homes.wait_checked()
+
+    async def aclose(self) -> None:
+        """Close the logs."""
+        await close_in_turn(self.node.aclose, self.homes.aclose)
+
+    def failure(self) -> OrbitError | None:
+        """Return the error of a log."""
+        return self.node.participants.failure or self.node.coordinator.failure or self.homes.failure
+
+    def report(self, report: GetReportResponse) -> None:
+        """Add the unfinished transactions, and the shards that are unavailable."""
+        report.degraded += self.homes.degraded()
+        doubts = [identity.created_at for identity in self.node.participants.in_doubt_transactions]
+        assert report.transactions is not None
+        report.transactions.coordinated, report.transactions.in_doubt = self.node.coordinator.under_way, len(doubts)
+        report.transactions.oldest_in_doubt = max(0.0, time.time() - min(doubts) / 1_000) if doubts else 0.0
+
+    def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
+        """List the transactions that have not ended here."""
+        now = time.time()  # read once, so that the ages sort consistently
+        found = self._doubtful(now)
+        if not request.in_doubt:
+            found += self._coordinated(now)
+        found = [one for one in found if one.transaction_id.startswith(request.id_prefix.lower())]
+        found.sort(key=lambda one: -one.age)
+        limit = min(request.limit or _MAX_TRANSACTIONS, _MAX_TRANSACTIONS)
+        return ListTransactionsResponse(transactions=found[:limit], more=len(found) > limit)
+
+    def _doubtful(self, now: float) -> list[OpenTransactionReport]:
+        participants = self.node.participants
+        return [
+            _open(identity, "participant", "in doubt", (one.reference for one in participants.knowing(identity)), now)
+            for identity in participants.in_doubt_transactions
+        ]
+
+    def _coordinated(self, now: float) -> list[OpenTransactionReport]:
+        return [
+            _open(transaction.id, "coordinator", transaction.phase.value, transaction.participants.values(), now)
+            for transaction in self.node.coordinator.unfinished
+        ]
+
+    async def resolve_transaction(self, request: ResolveTransactionRequest) -> ResolveTransactionResponse:
+        """Commit or abort an in-doubt transaction. Raises :class:`GRPCError`."""
+        participants = self.node.participants
+        in_doubt = participants.in_doubt_transactions
+        found = [identity for identity in in_doubt if identity.id == request.transaction_id.lower()]
+        if not found:
+            text = f"the transaction {request.transaction_id} is not in doubt on {self.node.node_id}"
+            raise GRPCError(Status.NOT_FOUND, text)
+        [identity] = found
+        actors = [str(actor.reference) for actor in participants.knowing(identity)]
+        try:
+            await participants.resolve(identity, commit=request.commit)
+        except TransactionRefused as error:
+            raise GRPCError(Status.FAILED_PRECONDITION, str(error)) from error
+        except StorageError as error:
+            raise GRPCError(Status.INTERNAL, str(error)) from error
+        return ResolveTransactionResponse(actors=actors)
+
+
+def _open(
+    identity: TransactionId, role: str, phase: str, actors: Iterable[AddressableReference], now: float
+) -> OpenTransactionReport:
+    return OpenTransactionReport(
+        transaction_id=identity.id,
+        coordinator=identity.coordinator.key,
+        created_at=identity.created_at,
+        role=role,
+        phase=phase,
+        age=max(0.0, now - identity.created_at / 1_000),
+        actors=[f"{actor.addressable_type}/{actor.key}" for actor in actors],
+    )
+
+
+class DiskLog(disk.DiskLog):
+    """A decision log that can take over an unused one. Its ``load()`` then does no I/O, so it needs no thread."""
+
+    def adopt(self, log: RecordLog, opened: int) -> None:
+        self._log, self.blocking = log, False
+        self._decisions.write([Opened(opened)])
+        self._adopted = StoredDecisions(log.log_id, opened)
+
+    def load(self) -> StoredDecisions:
+        if self.blocking:
+            return super().load()
+        self.blocking = True
+        return self._adopted
+
+
+class DiskVoteLog(disk.DiskVoteLog):
+    """A vote log that can take over an unused one, as :class:`DiskLog` does."""
+
+    def adopt(self, log: RecordLog) -> None:
+        self._log, self.blocking = log, False
+
+    def load(self) -> Stored:
+        if self.blocking:
+            return super().load()
+        self.blocking = True
+        return self._votes.load()
+
+
+class _Relay:
+    """The block of tasks that opened outside the node's ``async with``: it passes their fatal error to ``parent``."""
+
+    def __init__(self, owner: TaskOwner, parent: TaskOwner) -> None:
+        self._owner = owner
+        self._parent = parent
+
+    def interrupt(self) -> None:
+        # Only one owner may raise it: closing would chain the exception to itself.
+        error, self._owner._escaped = self._owner._escaped, None  # noqa: SLF001 - not public
+        assert error is not None
+        self._parent.interrupt(error)
+
+    async def leave(self) -> bool:
+        return True
