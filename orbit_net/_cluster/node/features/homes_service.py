@@ -38,7 +38,7 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 
     from orbit_net._cluster.homes import HomeDirectory
     from orbit_net._cluster.homes.core import View
@@ -327,8 +327,9 @@ class HomesService(HomesServiceBase):
                             await stream.send_message(part)
             replicated = [_snapshot_parts(*snapshot) for snapshot in snapshots if snapshot is not None]
             for parts in (_state_parts(view, Stored(stored.states)), *replicated):
-                async for part in _paced(parts):
-                    await stream.send_message(part)
+                async with aclosing(_paced(parts)) as paced:
+                    async for part in paced:
+                        await stream.send_message(part)
 
 
 def _actor_parts(records: Iterable[Record]) -> Iterator[StatePart]:
@@ -355,7 +356,7 @@ def _snapshot_parts(head: SnapshotHead, pieces: Iterable[bytes]) -> Iterator[Sta
     yield from (StatePart(snapshot=chunk) for chunk in rechunk(pieces))
 
 
-async def _paced(parts: Iterable[StatePart]) -> AsyncIterator[StatePart]:
+async def _paced(parts: Iterable[StatePart]) -> AsyncGenerator[StatePart, None]:
     """Yield to the event loop between parts."""
     for part in parts:
         yield part
