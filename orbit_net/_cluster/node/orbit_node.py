@@ -154,8 +154,16 @@ class OrbitNode(Openable):
 
     @property
     def transactions(self) -> TransactionNode:
-        """The node's coordinator and participants of two-phase commit."""
-        return self._standby.get().node
+        """The node's coordinator and participants of two-phase commit, which is loaded on first use."""
+        return vars(self).get("transactions") or self._standby.get().node
+
+    @transactions.setter
+    def transactions(self, node: TransactionNode) -> None:
+        vars(self)["transactions"] = node
+
+    @transactions.deleter
+    def transactions(self) -> None:
+        vars(self).pop("transactions", None)
 
     @property
     def node_id(self) -> NodeId:

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from contextvars import ContextVar
+from unittest import mock
 
 import anyio
 import pytest
@@ -378,3 +379,10 @@ async def test_damaged_unused_log_fails_the_start_with_the_same_error_either_way
             await node.open()
         errors.append((type(caught.value), str(caught.value)))
     assert errors[0] == errors[1]
+
+
+def test_transactions_can_be_patched_as_any_attribute():
+    node = new_node()
+    with mock.patch.object(node, "transactions") as fake:
+        assert node.transactions is fake
+    assert node.transactions.node_id == node.node_id
