@@ -40,13 +40,15 @@ STEADY = replace(FAST, lease=30)
 
 
 def free_ports(count):
-    """Return ports that nothing listens on now."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    try:
-        return [found.getsockname()[1] for found in sockets]
-    finally:
-        for found in sockets:
-            found.close()
+    """Return ports that nothing listens on now, and that Linux assigns to no other socket for a minute."""
+    return [_reserve_port() for _ in range(count)]
+
+
+def _reserve_port():
+    """Leave a connection in TIME_WAIT. Only a server that names the port and sets SO_REUSEADDR can then bind it."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        server.accept()[0].close()
+        return server.getsockname()[1]
 
 
 def abandon_lease(resolver):
