@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from importlib import import_module
 from pathlib import Path
 from threading import Lock
@@ -29,8 +29,6 @@ from orbit_net.proto.orbit.node.services import HomesServiceBase
 from orbit_net.proto.orbit.transactions.services import TransactionExchangeBase, TransactionServiceBase
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from grpclib.const import Handler
 
     from orbit_net._cluster.node.features.transactions import TransactionFeature
@@ -122,8 +120,8 @@ class Standby(Feature):
         self._built: TransactionFeature | None = None
         self._active = Feature()
         self._logs: UnusedLogs | None = None
-        self._resume: Callable[[TransactionFeature], None] | None = None
-        """Opens the feature late. Set only while the node runs without it."""
+        self._context: Context | None = None
+        """In which the feature opens late. Set only while the node runs without it."""
         self._owner = TaskOwner("a node")
         self._node_tasks: TaskOwner | None = None
 
@@ -134,7 +132,7 @@ class Standby(Feature):
 
             with self._building:
                 feature = self._built = self._built or TransactionFeature(self._parts, self._operators, self._created)
-        if self._resume is not None:
+        if self._context is not None:
             self._owner.call(self._wake)
         return feature
 
@@ -145,9 +143,17 @@ class Standby(Feature):
         return self.get()
 
     def _wake(self) -> None:
-        if self._resume is not None and self._built is not None and self._owner.running:
-            resume, self._resume = self._resume, None
-            resume(self._built)
+        if (context := self._context) is not None and self._built is not None and self._owner.running:
+            try:
+                context.run(anyio.current_time)
+            except anyio.NoEventLoopError:  # in a callback of asyncio, anyio may not find the loop
+                self._owner.start_soon(self._wake_in_task)
+            else:
+                self._context = None
+                context.run(self._open_late, self._built)
+
+    async def _wake_in_task(self) -> None:
+        self._wake()
 
     def _activate(self, feature: TransactionFeature) -> None:
         self._active = feature
@@ -166,9 +172,8 @@ class Standby(Feature):
             await self._built.open()
             return
         # Its tasks must not inherit the deadline, the call or the actor's turn of whatever uses it first.
-        context = copy_context()
-        context.run(detach_from_root)
-        self._resume = lambda feature: context.run(self._open_late, feature)
+        self._context = copy_context()
+        self._context.run(detach_from_root)
         self._wake()
 
     def _open_late(self, feature: TransactionFeature) -> None:
@@ -188,7 +193,7 @@ class Standby(Feature):
 
     async def aclose(self) -> None:
         """Close the feature, or else the unused logs."""
-        self._resume = None
+        self._context = None
         await close_in_turn(self._active.aclose, self._close_logs, self._owner.close)
 
     async def _close_logs(self) -> None:

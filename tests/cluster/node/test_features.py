@@ -225,6 +225,33 @@ async def test_concurrent_first_requests_and_uses_from_threads_share_one_open_fe
         assert (seen, node.transactions.coordinator.under_way) == ([node.transactions] * 3, 3)
 
 
+@slow
+@pytest.mark.once
+@pytest.mark.parametrize(
+    "use", ["await asyncio.to_thread(use)", "loop.call_soon(use); await used.wait()"], ids=["thread", "callback"]
+)
+def test_first_use_outside_an_asyncio_task_opens_two_phase_commit(use):
+    program = f"""
+import asyncio, trio  # with trio comes sniffio, which finds asyncio only in a task
+from orbit_net.node import NodeConfig, OrbitNode
+
+async def main():
+    loop, used = asyncio.get_running_loop(), asyncio.Event()
+    async with OrbitNode(NodeConfig.load(node=dict(name="a", listen="127.0.0.1:0", data=":memory:"))) as node:
+        def use():
+            global coordinator
+            coordinator = node.transactions.coordinator
+            loop.call_soon_threadsafe(used.set)
+
+        {use}
+        await coordinator.begin_transaction()
+        print(coordinator.under_way)
+
+asyncio.run(main())
+"""
+    assert output_of(program) == ["1"]
+
+
 @pytest.mark.parametrize("service", ["transactions", "homes"])
 async def test_first_request_of_a_peer_loads_two_phase_commit(service):
     async with new_node() as node, Channel(node.address) as channel:
