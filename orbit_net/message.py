@@ -259,24 +259,22 @@ class Message(betterproto2.Message):
         return cast("Self", from_json(cls, value, ignore_unknown=ignore_unknown_fields))
 
     def __copy__(self, _: Any = None) -> Self:
-        twin = object.__new__(type(self))
-        vars(twin).update(vars(self))
-        return twin
+        return _restore(object.__new__(type(self)), *_state(self))
 
     def __deepcopy__(self, memo: Any = None) -> Self:
         memo = {} if memo is None else memo
         twin = memo[id(self)] = object.__new__(type(self))
-        vars(twin).update({name: copy.deepcopy(value, memo) for name, value in vars(self).items()})
-        return twin
+        return _restore(twin, *({name: copy.deepcopy(part[name], memo) for name in part} for part in _state(self)))
 
     def __reduce__(self) -> tuple[Any, ...]:
         # The wire format still loads after the proto has changed. A message under construction may not have one yet.
         try:
             data = bytes(self)
         except EncodeError:
-            return type(self), (), vars(self)
+            return type(self), (), object.__getstate__(self)
         encoded = {"_unknown_fields", *(one.name for one in fields_of(type(self)))}
-        return type(self).parse, (data,), {name: one for name, one in vars(self).items() if name not in encoded} or None
+        rest, slots = ({name: one for name, one in part.items() if name not in encoded} for part in _state(self))
+        return type(self).parse, (data,), (rest, slots) if slots else rest or None
 
     # betterproto2's versions of the following compare each field with its default, which an array cannot answer.
 
@@ -309,6 +307,19 @@ class Message(betterproto2.Message):
             known = sorted({one.group for one in fields_of(type(self)) if one.group})
             raise ValueError(f"{type(self).__name__} has no oneof {oneof!r}; it has {known or 'none'}")
         return next((name for name in members if getattr(self, name) is not None), None)
+
+
+def _state(message: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the instance dictionary, and the values in the slots of a subclass."""
+    state = object.__getstate__(message)
+    return vars(message), state[1] if isinstance(state, tuple) else {}
+
+
+def _restore(twin: Any, attributes: dict[str, Any], slots: dict[str, Any]) -> Any:
+    vars(twin).update(attributes)
+    for name, value in slots.items():
+        object.__setattr__(twin, name, value)
+    return twin
 
 
 def _is_set(message: Any, name: str) -> bool:

@@ -29,6 +29,18 @@ duplicates = pytest.mark.parametrize(
 )
 
 
+@dataclasses.dataclass(slots=True)
+class Slotted(Everything):
+    note: str = ""
+
+
+@duplicates
+@pytest.mark.parametrize("number", [7, "cannot be encoded"])
+def test_copied_or_pickled_subclass_keeps_the_values_in_its_slots(duplicate, number):
+    twin = duplicate(Slotted(number=number, note="mine"))
+    assert (type(twin), twin.number, twin.note) == (Slotted, number, "mine")
+
+
 @duplicates
 @pytest.mark.parametrize(
     "fields",
