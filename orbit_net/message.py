@@ -259,12 +259,15 @@ class Message(betterproto2.Message):
         return cast("Self", from_json(cls, value, ignore_unknown=ignore_unknown_fields))
 
     def __copy__(self, _: Any = None) -> Self:
-        return _restore(object.__new__(type(self)), *_state(self))
+        twin = object.__new__(type(self))
+        _restore(twin, *_state(self))
+        return twin
 
     def __deepcopy__(self, memo: Any = None) -> Self:
         memo = {} if memo is None else memo
         twin = memo[id(self)] = object.__new__(type(self))
-        return _restore(twin, *({name: copy.deepcopy(part[name], memo) for name in part} for part in _state(self)))
+        _restore(twin, *({name: copy.deepcopy(part[name], memo) for name in part} for part in _state(self)))
+        return twin
 
     def __reduce__(self) -> tuple[Any, ...]:
         # The wire format still loads after the proto has changed. A message under construction may not have one yet.
@@ -315,11 +318,10 @@ def _state(message: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     return vars(message), state[1] if isinstance(state, tuple) else {}
 
 
-def _restore(twin: Any, attributes: dict[str, Any], slots: dict[str, Any]) -> Any:
+def _restore(twin: Any, attributes: dict[str, Any], slots: dict[str, Any]) -> None:
     vars(twin).update(attributes)
     for name, value in slots.items():
         object.__setattr__(twin, name, value)
-    return twin
 
 
 def _is_set(message: Any, name: str) -> bool:
