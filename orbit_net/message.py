@@ -33,9 +33,11 @@ bases named after them, the nine wrappers from ``WrapperBase[T]``, and ``Struct`
 
 from __future__ import annotations
 
+import array as arrays
 import copy
 import dataclasses
 from datetime import UTC
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, get_type_hints
 
 import betterproto2
@@ -46,7 +48,7 @@ from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import variant_of
 from orbit_net._rpc.codec.equality import listed, make_equal
 from orbit_net._rpc.codec.failures import ParseError
-from orbit_net._rpc.codec.fields import OPTIONS, FieldOptions, fields_of, is_compilable
+from orbit_net._rpc.codec.fields import FIXED, OPTIONS, FieldOptions, fields_of, is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.functions import parse, serialize
 from orbit_net._rpc.codec.json_reader import from_dict, from_json
@@ -57,13 +59,14 @@ from orbit_net._rpc.codec.pool import URL_PREFIX, find_type, register
 from orbit_net.errors import EncodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from datetime import datetime, timedelta
 
     from _typeshed import SupportsRead
 
 __all__ = [
     "AnyBase",
+    "Array",
     "ClosedEnum",
     "DurationBase",
     "Enum",
@@ -76,6 +79,17 @@ __all__ = [
 ]
 
 _T = TypeVar("_T")
+_Number = TypeVar("_Number", int, float)
+
+
+class Array(Generic[_Number]):
+    """The annotation of a field that is read as an ``array.array``, and may be given any sequence or array."""
+
+    if TYPE_CHECKING:
+
+        def __get__(self, message: object, kind: object = None) -> arrays.array[_Number]: ...
+
+        def __set__(self, message: object, value: Iterable[Any]) -> None: ...
 
 
 def field(
@@ -94,6 +108,7 @@ def field(
     delimited: bool = False,
     packed: bool = True,
     verify_utf8: bool = True,
+    array: bool = False,
     default: bool | float | str | bytes | None = None,
 ) -> Any:
     """Declare a protobuf message field, like ``betterproto2.field`` but with additional properties.
@@ -113,6 +128,7 @@ def field(
         delimited: The message is encoded as a group.
         packed: Repeated numbers are written packed. Both forms are read.
         verify_utf8: Invalid UTF-8 is rejected. Otherwise it is kept, as by the error handler ``surrogateescape``.
+        array: Repeated fixed-width numbers are an ``array.array``, annotated as ``Array[float]`` or ``Array[int]``.
         default: The declared default of a field with presence; the number for an enum.
     """
     plain = betterproto2.field(
@@ -125,8 +141,11 @@ def field(
         optional=optional or required,
         repeated=repeated,
     )
-    options = FieldOptions(name, json_name, required, delimited, packed, verify_utf8, default)
-    return dataclasses.field(default_factory=plain.default_factory, metadata={**plain.metadata, OPTIONS: options})
+    options = FieldOptions(name, json_name, required, delimited, packed, verify_utf8, default, array)
+    if array and not (repeated and proto_type in FIXED):
+        raise ValueError(f"field {number} cannot be an array: it must be repeated, and one of {', '.join(FIXED)}")
+    factory = partial(arrays.array, FIXED[proto_type][0]) if array else plain.default_factory
+    return dataclasses.field(default_factory=factory, metadata={**plain.metadata, OPTIONS: options})
 
 
 def get_or_default(message: betterproto2.Message, name: str) -> Any:
@@ -325,7 +344,7 @@ def _restore(twin: Any, attributes: dict[str, Any], slots: dict[str, Any]) -> No
 
 
 def _is_set(message: Any, name: str) -> bool:
-    return bool(listed(getattr(message, name)) != type(message).__dataclass_fields__[name].default_factory())
+    return bool(listed(getattr(message, name)) != listed(type(message).__dataclass_fields__[name].default_factory()))
 
 
 class WellKnownBase(Message):

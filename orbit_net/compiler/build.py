@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
+from .arrays import array_fields
 from .dependencies import with_classes
 from .errors import CompileError
 from .frontend import read_files
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
     from pathlib import Path
 
-    from .frontend.tree import File
+    from .frontend.tree import Field, File
 
 __all__ = ["Generated", "compile_protos", "generate_files"]
 
@@ -35,17 +36,24 @@ class Generated(NamedTuple):
 
 
 def compile_protos(
-    files: Iterable[str], proto_paths: Sequence[Path] = (), *, module: str = "services", on_path: bool = False
+    files: Iterable[str],
+    proto_paths: Sequence[Path] = (),
+    *,
+    module: str = "services",
+    on_path: bool = False,
+    arrays: str | Iterable[str] = (),
 ) -> dict[str, str]:
     """Compile ``.proto`` files, and return the generated Python source by relative file path.
 
     The output has the message classes and, for each protobuf package with services, a stub module named ``module``.
     ``files`` are ``.proto`` files, directories, glob patterns, buf configurations or descriptor sets. Pass all files of
     a protobuf package together, because its messages become one Python package. Set ``on_path`` if the output directory
-    will be on ``sys.path`` (``import greeter``); otherwise it must itself be imported as a package. Raises
-    :class:`CompileError` for a missing or invalid file.
+    will be on ``sys.path`` (``import greeter``); otherwise it must itself be imported as a package. ``arrays`` are
+    the full names of the fields that become an ``array.array``, or patterns with ``*``. Raises :class:`CompileError`
+    for a missing or invalid file.
     """
-    parameters = Parameters(module, messages=True, on_path=on_path)
+    patterns = (arrays,) if isinstance(arrays, str) else tuple(arrays)
+    parameters = Parameters(module, messages=True, on_path=on_path, arrays=patterns)
     inputs = find_inputs(files, proto_paths)
     parsed = read_files(inputs)
     try:
@@ -60,6 +68,7 @@ def generate_files(
     parameters: Parameters,
     kept: Collection[str] = (),
     present: Collection[str] = (),
+    arrays: Collection[Field] | None = None,
 ) -> Generated:
     """Generate Python from linked files.
 
@@ -69,6 +78,7 @@ def generate_files(
         parameters: The options.
         kept: More files to generate messages for.
         present: The paths of the modules that are in the output folder already.
+        arrays: The fields that are arrays, if not only those that the options choose.
     """
     for file in files:
         check_name(file.name)
@@ -85,7 +95,9 @@ def generate_files(
     needed = with_classes([*names, *kept], files)
     if parameters.on_path:
         refuse_without_package(needed)
-    generated |= generate_messages(needed, symbols, generated)
+    if arrays is None:
+        arrays = array_fields(files, names, parameters.arrays, ())
+    generated |= generate_messages(needed, symbols, generated, arrays)
     renames = chain(
         renamed_types(needed, symbols, on_path=parameters.on_path), renamed_members(needed, symbols), renames
     )

@@ -42,7 +42,10 @@ _TIMES: Final = {"google.protobuf.Timestamp": "datetime", "google.protobuf.Durat
 class FieldWriter:
     """Writes the fields of one class; ``attributes`` are the names of all of them."""
 
-    def __init__(self, symbols: Symbols, names: Namespace, attributes: Collection[str]) -> None:
+    def __init__(
+        self, symbols: Symbols, names: Namespace, attributes: Collection[str], arrays: Collection[Field]
+    ) -> None:
+        self._arrays = arrays
         self._symbols = symbols
         self._names = names
         self._attributes = attributes
@@ -73,8 +76,9 @@ class FieldWriter:
     def _plain(self, field: Field) -> tuple[str, list[str]]:
         annotation, arguments = self._type(field), [_TYPE_NAMES[field.type], *self._unwrap("unwrap", field)]
         if field.label is Label.REPEATED:
-            annotation = f"{self._builtin('list')}[{annotation}]"
-            arguments.append("repeated=True")
+            is_array = field in self._arrays
+            annotation = f"{self._names.runtime('Array') if is_array else self._builtin('list')}[{annotation}]"
+            arguments += ["repeated=True", "array=True"] if is_array else ["repeated=True"]
             if is_packable(field) and not is_packed(field):
                 arguments.append("packed=False")
         elif presence := list(self._presence(field)):

@@ -30,6 +30,7 @@ def load_protos(
     proto_paths: str | os.PathLike[str] | Iterable[str | os.PathLike[str]] = (),
     *,
     module: str = "services",
+    arrays: str | Iterable[str] = (),
 ) -> ModuleType:
     """Compile ``.proto`` files and return the package that ``orbit-net gen`` would write, without writing anything.
 
@@ -41,11 +42,12 @@ def load_protos(
         files: ``.proto`` files, folders and patterns, or one of them.
         proto_paths: The folders in which imports are looked up, as for ``-I``.
         module: The name of the module of stubs in each package.
+        arrays: The full names of the fields that become an ``array.array``, or patterns with ``*``.
 
     Raises:
         CompileError: A file is missing or invalid.
     """
-    generated = compile_protos(_paths(files), list(map(Path, _paths(proto_paths))), module=module)
+    generated = compile_protos(_paths(files), list(map(Path, _paths(proto_paths))), module=module, arrays=arrays)
     package = f"orbit_net_protos_{hashlib.sha256(repr(generated).encode()).hexdigest()[:16]}"
     import_sources({f"{package}/{path}": text for path, text in generated.items() if path.endswith(".py")})
     return sys.modules[package]

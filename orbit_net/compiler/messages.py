@@ -45,7 +45,9 @@ _BASES: Final = {
 }
 
 
-def generate_messages(files: Iterable[File], symbols: Symbols, others: Iterable[str]) -> dict[str, str]:
+def generate_messages(
+    files: Iterable[File], symbols: Symbols, others: Iterable[str], arrays: Collection[Field] = ()
+) -> dict[str, str]:
     """Return the modules of messages, the packages around them and the message pool, by their paths.
 
     ``others`` are the paths of the stub modules. Raises CompileError if one is named like a class.
@@ -59,7 +61,7 @@ def generate_messages(files: Iterable[File], symbols: Symbols, others: Iterable[
     generated |= {_path(package): PLAIN_PACKAGE for package in submodules}
     for package, sources in packages.items():
         below = submodules[package] | symbols.present[package]
-        generated[_path(package)] = _ModuleWriter(package, sources, symbols, below).text()
+        generated[_path(package)] = _ModuleWriter(package, sources, symbols, below, arrays).text()
     return generated | {"py.typed": ""}
 
 
@@ -70,8 +72,16 @@ def _path(package: str) -> str:
 class _ModuleWriter:
     """Writes the module of one proto package."""
 
-    def __init__(self, package: str, files: Sequence[File], symbols: Symbols, submodules: Collection[str]) -> None:
+    def __init__(
+        self,
+        package: str,
+        files: Sequence[File],
+        symbols: Symbols,
+        submodules: Collection[str],
+        arrays: Collection[Field],
+    ) -> None:
         self._files = files
+        self._arrays = arrays
         self._symbols = symbols
         # Sorted, so that moving a declaration within its package does not change the output.
         nodes = sorted((node for file in files for node in declarations(file)), key=lambda node: symbols[node].name)
@@ -95,8 +105,13 @@ class _ModuleWriter:
             *(self._extension_class(*each) for each in sorted(self._extensions.items())),
         ]
         exported = [f'"{name}"' for name in self._classes]
+        header = f"{MARK}# sources: {', '.join(file.name for file in self._files)}"
+        if arrays := [
+            one.full_name for fields in self._fields.values() for one in fields.values() if one in self._arrays
+        ]:
+            header += f"\n# arrays: {', '.join(arrays)}"
         head = [
-            f"{MARK}# sources: {', '.join(file.name for file in self._files)}",
+            header,
             *self._names.imports(),
             collection("__all__ = [", exported, "]") if exported else "__all__ = ()",
         ]
@@ -153,7 +168,7 @@ class _ModuleWriter:
         return f"@{self._names.use('dataclass', 'dataclasses')}(eq=False, repr=False)\n{head}"
 
     def _body(self, fields: Mapping[str, Field]) -> str:
-        writer = FieldWriter(self._symbols, self._names, fields)
+        writer = FieldWriter(self._symbols, self._names, fields, self._arrays)
         return _members((writer.declaration(attribute, field), field) for attribute, field in fields.items())
 
     def _warnings(self, name: str, message: Message, fields: Mapping[str, Field]) -> str:

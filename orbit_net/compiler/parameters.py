@@ -22,10 +22,14 @@ class Parameters:
     on_path: bool = False
     # The folder of the output, which protoc and buf do not pass to a plugin.
     out: str = ""
+    # Patterns for the full names of fields. The plugin's option may be repeated.
+    arrays: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if not self.module.isidentifier() or keyword.iskeyword(self.module):
             raise CompileError(f"module={self.module!r} is not a name that Python can import")
+        if self.arrays and not self.messages:
+            raise CompileError("the plugin option arrays requires the option messages: add messages")
         if self.module in ("__init__", "message_pool"):
             raise CompileError(f"module={self.module!r} would overwrite a generated message module")
 
@@ -33,13 +37,19 @@ class Parameters:
     def parse(cls, text: str) -> Parameters:
         """Read options that are separated by commas. Raises CompileError for an unknown one."""
         values: dict[str, str] = {}
+        arrays = []
         for option in filter(None, text.split(",")):
             key, _, value = option.partition("=")
+            if key == "arrays":
+                arrays.append(value)
+                continue
             if key not in {field.name for field in fields(cls)} or (
                 key not in ("module", "out") and value not in ("", "true")
             ):
-                raise CompileError(f"unknown option {option!r}; known are module=NAME, out=DIR, messages and on_path")
+                known = "module=NAME, out=DIR, arrays=FIELD, messages and on_path"
+                raise CompileError(f"unknown option {option!r}; known are {known}")
             if key in values:
                 raise CompileError(f"option {key!r} is given twice")
             values[key] = value
-        return cls(values.get("module", cls().module), "messages" in values, "on_path" in values, values.get("out", ""))
+        module, out = values.get("module", cls().module), values.get("out", "")
+        return cls(module, "messages" in values, "on_path" in values, out, tuple(arrays))

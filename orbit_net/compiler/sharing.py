@@ -11,15 +11,16 @@ import re
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final
 
+from .arrays import array_fields
 from .build import generate_files
 from .errors import CompileError, Mistake
 from .frontend.loader import Loader
 from .images import is_built_in
-from .marker import PLAIN_PACKAGE, sources_of
+from .marker import PLAIN_PACKAGE, arrays_of, sources_of
 from .output import generated_modules, generated_text, stale_files
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
     from pathlib import Path
 
     from .build import Generated
@@ -91,17 +92,19 @@ def removed_types(files: Mapping[str, str], directory: Path) -> Iterator[tuple[s
 class _Folder:
     """Adds the protos of other runs to the current one until the output is consistent."""
 
-    def __init__(self, directory: Path, loader: Loader, names: Iterable[str]) -> None:
+    def __init__(self, directory: Path, loader: Loader, names: Collection[str]) -> None:
         self._directory = directory
         self._loader = loader
         self._present = generated_modules(directory)
-        self._with_stubs = set(names)
+        self._inputs, self._with_stubs = set(names), set(names)
         self._with_messages: set[str] = set()
 
     def generate(self, parameters: Parameters) -> Generated:
+        before = {name for path in self._present if path.endswith("__init__.py") for name in arrays_of(self._old(path))}
         while True:
+            arrays = array_fields(self._loader.files, self._inputs, parameters.arrays, before)
             generated = generate_files(
-                self._loader.files, self._with_stubs, parameters, self._with_messages, self._present
+                self._loader.files, self._with_stubs, parameters, self._with_messages, self._present, arrays
             )
             files = generated.files
             # The parent of a package of this run may have the messages of another.

@@ -116,3 +116,15 @@ def test_gen_warns_if_the_output_folder_hides_a_standard_module(here):
     here.add({"one/a.proto": "package a;"})
     assert here.gen("--out=wave", "one") == 0
     assert "'wave'" in here.errors
+
+
+def test_arrays_stay_until_a_run_that_is_given_their_proto_omits_them(here):
+    here.add({"a.proto": "package a; message A { repeated float x = 1; }", "b.proto": "package a; message B {}"})
+    assert here.gen("--arrays", "a.A.x", "a.proto") == here.gen("b.proto") == 0
+    assert here.gen("--check", "--arrays", "a.*", "a.proto") == 0
+    assert 'x: "_pb.Array[float]"' in Path("out/a/__init__.py").read_text("utf-8")
+    assert here.gen("--arrays", "A.x", "a.proto") == 1
+    assert "'A.x' matches no repeated field" in here.errors
+    assert "there are a.A.x" in here.errors
+    assert here.gen("a.proto") == 0
+    assert 'x: "list[float]"' in Path("out/a/__init__.py").read_text("utf-8")

@@ -158,7 +158,7 @@ def default_of(source: Source, field: Field) -> str:
     if field.key is not None:
         return "{}"
     if field.repeated:
-        return "[]"
+        return f"array({field.letter!r})" if field.array else "[]"
     return "None" if field.presence else _zero(source, field.kind, str(field.number))
 
 

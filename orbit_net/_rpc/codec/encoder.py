@@ -147,6 +147,11 @@ def _packer(source: Source, kind: Kind, label: str) -> str:
 def write_repeated(source: Source, field: Field) -> None:
     """Add the repeated field whose elements are in ``value``."""
     kind, label = field.kind, str(field.number)
+    append = f"parts += ({write(field.tag(2))!r}, write(len(value)), value)"
+    if field.packed and kind.type in FIXED:
+        with source.block(f"if (type(value) is not list or value) and (value := pack_fixed(value, {field.letter!r})):"):
+            source.line(append)
+        return
     with source.block("if type(value) is not list:"):
         source.line("value = sequence(value)")
     with source.block("if value:"):
@@ -154,13 +159,11 @@ def write_repeated(source: Source, field: Field) -> None:
             with source.block("for value in value:"):
                 write_value(source, kind, label, field.tag())
             return
-        if kind.type in FIXED:
-            source.line(f'value = Struct(f"<{{len(value)}}{FIXED[kind.type][0]}").pack(*value)')
-        elif kind.type == "bool":
+        if kind.type == "bool":
             source.line("value = b''.join([boolean(one) for one in value])")
         else:
             _pack_varints(source, kind, label)
-        source.lines("size = len(value)", f"parts += ({write(field.tag(2))!r}, write(size), value)")
+        source.line(append)
 
 
 def _pack_varints(source: Source, kind: Kind, label: str) -> None:

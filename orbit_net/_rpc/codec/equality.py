@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from array import array
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.compilation import compile_function
 from orbit_net._rpc.codec.fields import fields_of
+from orbit_net._rpc.codec.runtime import Broken, sequence
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:
@@ -33,6 +36,9 @@ def make_equal(cls: Any, _: None) -> Callable[[Any, Any], bool]:
 
 def listed(value: Any) -> Any:
     """Return an array as a list, and any other value unchanged."""
+    if isinstance(value, array) or (isinstance(value, memoryview) and value.itemsize > 1):
+        with suppress(Broken):
+            return sequence(value)
     return value.tolist() if hasattr(value, "__array__") and hasattr(value, "tolist") else value
 
 

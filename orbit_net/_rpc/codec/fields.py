@@ -74,6 +74,7 @@ class FieldOptions:
     packed: bool = True
     verify_utf8: bool = True
     default: Any = None
+    array: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,8 @@ class Kind:
 class Field:
     """One field. ``presence``: None means absent, and a default is written; ``key`` is there for maps only.
 
-    ``packed``: repeated values are written as one length-delimited field; both forms are read.
+    ``packed``: repeated values are written as one length-delimited field; both forms are read. ``array``: they are read
+    into an ``array.array``.
     """
 
     name: str
@@ -129,6 +131,12 @@ class Field:
     proto_name: str
     json_name: str
     default: Any
+    array: bool = False
+
+    @property
+    def letter(self) -> str:
+        """The letter of a fixed-width type in :mod:`struct` and :mod:`array`."""
+        return FIXED[self.kind.type][0]
 
     def tag(self, wire: int | None = None) -> int:
         """Return number and wire type as the one integer that precedes the value."""
@@ -191,6 +199,7 @@ def _field(declared: dataclasses.Field[Any], hint: Any, unpacked: Collection[int
         proto_name=name,
         json_name=json_name,
         default=options.default,
+        array=options.array,
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
+from array import array
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from functools import partial
@@ -262,6 +263,8 @@ def _whole(field: Field, item: Read, options: _Options) -> Read:
         # One call less for each element than through `item`.
         return lambda values, depth: _read_list(_reader_of(field.kind.cls, options), options.python, values, depth - 1)
     read = partial(_read_list, item, options.python)
+    if field.array:
+        return lambda values, depth: array(field.letter, read(values, depth))
     if field.kind.type == "enum":
         return lambda values, depth: [value for value in read(values, depth) if value is not None]
     return read

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import struct
 import sys
 from array import array
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache, partial
 from itertools import islice, repeat
@@ -26,6 +28,7 @@ __all__ = [
     "Members",
     "Pieces",
     "TooMany",
+    "array",
     "boolean",
     "budget",
     "count",
@@ -39,6 +42,7 @@ __all__ = [
     "index",
     "lengths",
     "octets",
+    "pack_fixed",
     "pack_varints",
     "pieces",
     "prefix",
@@ -57,6 +61,15 @@ __all__ = [
     "varints",
     "write",
 ]
+
+_BYTE_ORDERS: Final = "@=<>!"
+_WIRE_FORMATS: Final = {
+    (order + code, struct.calcsize(f"<{letter}")): letter
+    for letter, codes in {"f": "f", "d": "d", "i": "il", "I": "IL", "q": "ql", "Q": "QL"}.items()
+    for code in codes
+    for order in (("<", "", "@", "=") if sys.byteorder == "little" else ("<",))
+}
+"""The letter of a protobuf type in :mod:`struct`, by the format and item size of a buffer that has its encoding."""
 
 BYTES: Final = tuple(bytes((value,)) for value in range(128))
 """The varints of one byte."""
@@ -226,6 +239,8 @@ def expect(value: Any, cls: type) -> None:
 
 def sequence(values: Any) -> list[Any]:
     """Return the values of a repeated field as a list; a string is no list of strings."""
+    if isinstance(values, memoryview) and values.format.lstrip(_BYTE_ORDERS) not in "Bbc":
+        return _unpacked(values)
     if hasattr(values, "tolist") and not isinstance(values, memoryview):
         # An array, whose truth is not its length. Its elements become Python's own numbers.
         values = values.tolist()
@@ -234,6 +249,25 @@ def sequence(values: Any) -> list[Any]:
     if isinstance(values, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(values, Iterable):
         raise Broken
     return list(values)
+
+
+def _unpacked(view: memoryview) -> list[Any]:
+    """Like ``tolist``, which knows only the native byte order."""
+    with suppress(struct.error, ValueError):
+        if view.ndim == 1:
+            return [one for (one,) in struct.iter_unpack(view.format, view.tobytes())]
+    raise Broken
+
+
+def pack_fixed(values: Any, letter: str) -> bytes:
+    """Return fixed-width numbers, packed. A buffer that already has their type and byte order is only copied."""
+    if type(values) is not list:
+        if not hasattr(values, "mask"):  # the buffer of a masked array also has the hidden values
+            with suppress(TypeError, ValueError, BufferError), memoryview(values) as view:
+                if view.ndim == 1 and _WIRE_FORMATS.get((view.format, view.itemsize)) == letter:
+                    return view.tobytes()
+        values = sequence(values)
+    return Struct(f"<{len(values)}{letter}").pack(*values)
 
 
 def entries(values: Any) -> Any:

@@ -76,6 +76,14 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
     parser.add_argument(
         "--module", default="services", metavar="NAME", help="the module of stubs in each package (default: services)"
     )
+    parser.add_argument(
+        "--arrays",
+        action="append",
+        default=[],
+        metavar="FIELD",
+        help="decode a repeated float, double or fixed-width field to an array.array: its full name, such as "
+        "shop.Embedding.values, or a pattern with *; may be repeated",
+    )
     parser.add_argument("--openapi", type=Path, metavar="FILE", help="also write the OpenAPI document, as JSON")
     parser.add_argument(
         "--openapi-patch",
@@ -124,6 +132,8 @@ def run(options: argparse.Namespace) -> int:
     name = Path(os.path.abspath(options.out)).name
     if options.style == "grpcio" and options.module != "services":
         return _report(["orbit-net gen: --module does not apply to --style grpcio"])
+    if options.style == "grpcio" and options.arrays:
+        return _report(["orbit-net gen: --arrays does not apply to --style grpcio"])
     if options.openapi_patch is not None and options.openapi is None:
         return _report(["orbit-net gen: --openapi-patch needs --openapi"])
     if options.style == "native" and not options.on_path and (not name.isidentifier() or keyword.iskeyword(name)):
@@ -178,7 +188,7 @@ def _generate(inputs: Inputs, options: argparse.Namespace) -> tuple[list[File], 
     parsed = loader.read()
     if options.style == "grpcio":
         return parsed, compile_inputs(inputs, parsed), ()
-    parameters = Parameters(options.module, messages=True, on_path=options.on_path)
+    parameters = Parameters(options.module, messages=True, on_path=options.on_path, arrays=tuple(options.arrays))
     return parsed, *generate_into(inputs, parameters, None if options.prune else options.out, loader)
 
 
