@@ -2,7 +2,6 @@
 
 Generated code imports this module, so its names and arguments never change. A generated module looks like this::
 
-    from dataclasses import dataclass
     import betterproto2
     from orbit_net import message as _pb
     from ..message_pool import default_message_pool  # a betterproto2.MessagePool
@@ -13,17 +12,19 @@ Generated code imports this module, so its names and arguments never change. A g
         UNSPECIFIED = 0
         RED = 1
 
-    @dataclass(eq=False, repr=False)
+    @_pb.dataclass
     class Order(_pb.Message, name="shop.Order", pool=default_message_pool):
-        user_id: "int" = _pb.field(1, "int64", name="userID")
-        color: "Color" = _pb.field(2, "enum", default_factory=lambda: Color(0))
-        size: "int | None" = _pb.field(3, "int32", optional=True, required=True, default=7)
-        tags: "dict[str, Color]" = _pb.field(4, "map", map_meta=betterproto2.map_meta("string", "enum"))
-        ttl: "datetime.timedelta | None" = _pb.field(5, "message", optional=True, unwrap=lambda: pb.Duration)
+        user_id: "int" = _pb.declare(1, "int64", name="userID")
+        color: "Color" = _pb.declare(2, "enum", default_factory=lambda: Color(0))
+        size: "int | None" = _pb.declare(3, "int32", optional=True, required=True, default=7)
+        tags: "dict[str, Color]" = _pb.declare(4, "map", map_meta=betterproto2.map_meta("string", "enum"))
+        ttl: "datetime.timedelta | None" = _pb.declare(5, "message", optional=True, unwrap=lambda: pb.Duration)
 
-    @dataclass(eq=False, repr=False)
+    @_pb.dataclass
     class _OrderExtensions(_pb.Message, extends="shop.Order", pool=default_message_pool):
-        shop_note: "str | None" = _pb.field(100, "string", optional=True, name="shop.note")
+        shop_note: "str | None" = _pb.declare(100, "string", optional=True, name="shop.note")
+
+Code of earlier releases has ``@dataclass(eq=False, repr=False)`` and ``_pb.field`` instead.
 
 The classes of enum and message fields are read from the annotations, as betterproto2 reads them. The well-known types
 declare their fields like any other message and inherit their methods: ``Any``, ``Timestamp`` and ``Duration`` from the
@@ -38,7 +39,7 @@ import copy
 import dataclasses
 from datetime import UTC
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, get_type_hints
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, dataclass_transform, get_type_hints
 
 import betterproto2
 from betterproto2 import Casing, OutputFormat
@@ -46,6 +47,7 @@ from betterproto2 import Casing, OutputFormat
 from orbit_net._rpc.codec import times
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import variant_of
+from orbit_net._rpc.codec.deferred import defer_dataclass
 from orbit_net._rpc.codec.equality import listed, make_equal
 from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.fields import FIXED, OPTIONS, FieldOptions, fields_of, is_compilable
@@ -74,6 +76,8 @@ __all__ = [
     "TimestampBase",
     "WellKnownBase",
     "WrapperBase",
+    "dataclass",
+    "declare",
     "field",
     "get_or_default",
 ]
@@ -146,6 +150,20 @@ def field(
         raise ValueError(f"field {number} cannot be an array: it must be repeated, and one of {', '.join(FIXED)}")
     factory = partial(arrays.array, FIXED[proto_type][0]) if array else plain.default_factory
     return dataclasses.field(default_factory=factory, metadata={**plain.metadata, OPTIONS: options})
+
+
+if TYPE_CHECKING:
+    declare = field
+else:
+    declare = partial(partial, field)
+    """Declare a field of a :func:`dataclass`. The arguments go to :func:`field` when the class is first used."""
+
+
+@dataclass_transform(eq_default=False)
+def dataclass(cls: type[_T]) -> type[_T]:
+    """Make a generated message class a dataclass when it is first used, which saves most of the time of an import."""
+    defer_dataclass(cls)
+    return cls
 
 
 def get_or_default(message: betterproto2.Message, name: str) -> Any:

@@ -65,7 +65,7 @@ class FieldWriter:
             arguments.append(f"json_name={literal(field.json_name)}")
         if any(part.type is Type.STRING for part in parts) and feature(field, "utf8_validation") == "NONE":
             arguments.append("verify_utf8=False")
-        head = f'    {attribute}: "{annotation}" = {self._names.runtime("field")}('
+        head = f'    {attribute}: "{annotation}" = {self._names.runtime("declare")}('
         return call(head, [str(field.number), *arguments], ")")
 
     def _map(self, key: Field, value: Field) -> tuple[str, list[str]]:

@@ -165,7 +165,7 @@ class _ModuleWriter:
 
     def _dataclass(self, name: str, base: str, keyword: str) -> str:
         head = call(f"class {name}(", [self._names.runtime(base), keyword, f"pool={self._names.pool()}"], "):")
-        return f"@{self._names.use('dataclass', 'dataclasses')}(eq=False, repr=False)\n{head}"
+        return f"@{self._names.runtime('dataclass')}\n{head}"
 
     def _body(self, fields: Mapping[str, Field]) -> str:
         writer = FieldWriter(self._symbols, self._names, fields, self._arrays)

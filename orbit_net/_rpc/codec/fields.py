@@ -152,7 +152,7 @@ def is_compilable(cls: Any) -> bool:
     if hasattr(cls, "__pydantic_core_schema__") or "__dataclass_fields__" not in vars(cls):
         return False
     # A class with further dataclass fields was extended by hand: only its own methods know what they mean.
-    return all("betterproto" in field.metadata for field in vars(cls)["__dataclass_fields__"].values())
+    return all("betterproto" in field.metadata for field in cls.__dataclass_fields__.values())
 
 
 def fields_of(cls: Any) -> list[Field]:

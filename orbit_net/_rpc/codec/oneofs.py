@@ -29,9 +29,20 @@ class _Default:
 def enforce_oneofs(cls: Any) -> None:
     """Add a ``__setattr__`` and a constructor to a message class, before ``@dataclass`` processes it."""
     fields = {name: one for name, one in vars(cls).items() if isinstance(one, dataclasses.Field)}
-    oneofs = oneofs_of(fields)
-    if not oneofs or cls.__setattr__ is not _put:
-        return
+    if fields and cls.__setattr__ is _put:
+        # Any other class was written by hand, and keeps the constructor of its dataclass.
+        generated = all("betterproto" in one.metadata for one in fields.values()) and [*get_annotations(cls)] == [
+            *fields
+        ]
+        added = oneof_attributes(cls, fields, has_constructor=generated and cls.__init__ is object.__init__)
+        for name, value in added.items():
+            setattr(cls, name, value)
+
+
+def oneof_attributes(cls: type, fields: dict[str, dataclasses.Field[Any]], *, has_constructor: bool) -> dict[str, Any]:
+    """Return the attributes that a class with these fields needs; none if no oneof has several members."""
+    if not (oneofs := oneofs_of(fields)):
+        return {}
     oneof_of = {name: members for members in oneofs for name in members}
 
     def set_field(self: Any, name: str, value: object) -> None:
@@ -43,12 +54,10 @@ def enforce_oneofs(cls: Any) -> None:
                     _put(self, member, None)
         _put(self, name, value)
 
-    cls.__setattr__, cls._orbit_net_prepared = set_field, None
-    setattr(cls, _SETTER, set_field)
-    # Any other class was written by hand, and keeps the constructor of its dataclass.
-    generated = all("betterproto" in one.metadata for one in fields.values()) and [*get_annotations(cls)] == [*fields]
-    if generated and cls.__init__ is object.__init__:
-        cls.__init__ = _constructor(_compile_assign(cls, fields, oneofs), list(fields))
+    added = {"__setattr__": set_field, _SETTER: set_field, "_orbit_net_prepared": None}
+    if has_constructor:
+        return added | {"__init__": _constructor(_compile_assign(cls, fields, oneofs, set_field), list(fields))}
+    return added
 
 
 def assignment(source: Source, cls: Any, name: str, value: str) -> str:
@@ -73,11 +82,11 @@ def _constructor(assign: Callable[..., bool], names: list[str]) -> Callable[...,
     return construct
 
 
-def _compile_assign(cls: Any, fields: dict[str, dataclasses.Field[Any]], oneofs: list[list[str]]) -> Any:
+def _compile_assign(cls: Any, fields: dict[str, dataclasses.Field[Any]], oneofs: list[list[str]], setter: Any) -> Any:
     """Return a function that assigns the constructor's arguments, and returns whether a oneof got several members."""
     # No field starts with two underscores.
     source = Source()
-    source.constants.update(__put=_put, __setattr=setattr, __setter=cls.__setattr__, __default=_Default())
+    source.constants.update(__put=_put, __setattr=setattr, __setter=setter, __default=_Default())
     members = {name for oneof in oneofs for name in oneof}
     parameters = ", ".join(f"{name}={None if name in members else '__default'}" for name in fields)
     with source.block(f"def __init__(__self, {parameters}):"):

@@ -32,7 +32,11 @@ def oneofs_of(fields: dict[str, Field[Any]]) -> list[list[str]]:
 def prepare(kind: Any) -> None:
     """Prepare a class when it gets its first instance, and so after its decorators have run."""
     for one in kind.__mro__:
-        if type(fields := vars(one).get("__dataclass_fields__")) is dict and oneofs_of(fields):
+        if (
+            "__dataclass_fields__" in vars(one)
+            and type(fields := one.__dataclass_fields__) is dict
+            and oneofs_of(fields)
+        ):
             setattr(one, _FLAG, True)
             one.__dataclass_fields__ = _ClassFields(fields)
     kind._orbit_net_prepared = kind  # noqa: SLF001 - our own name

@@ -2,8 +2,6 @@
 # This file has been @generated
 # sources: authpb/auth.proto
 
-from dataclasses import dataclass
-
 from orbit_net import message as _pb
 
 from ..message_pool import default_message_pool
@@ -26,23 +24,23 @@ class PermissionType(_pb.Enum):
     """May do both."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Permission(_pb.Message, name="authpb.Permission", pool=default_message_pool):
     """A right to a range of keys."""
 
-    perm_type: "PermissionType" = _pb.field(1, "enum", default_factory=lambda: PermissionType(0), name="permType")
+    perm_type: "PermissionType" = _pb.declare(1, "enum", default_factory=lambda: PermissionType(0), name="permType")
     """What is allowed."""
 
-    key: "bytes" = _pb.field(2, "bytes")
+    key: "bytes" = _pb.declare(2, "bytes")
     """The first key."""
 
-    range_end: "bytes" = _pb.field(3, "bytes")
+    range_end: "bytes" = _pb.declare(3, "bytes")
     """The end of the range, as in a RangeRequest."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class UserAddOptions(_pb.Message, name="authpb.UserAddOptions", pool=default_message_pool):
     """How a user is made."""
 
-    no_password: "bool" = _pb.field(1, "bool")
+    no_password: "bool" = _pb.declare(1, "bool")
     """The user has no password, and comes by certificate."""

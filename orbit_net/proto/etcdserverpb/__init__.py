@@ -3,7 +3,6 @@
 # sources: etcdserverpb/rpc.proto
 
 import typing
-from dataclasses import dataclass
 
 from orbit_net import message as _pb
 
@@ -201,177 +200,177 @@ class WatchCreateRequestFilterType(_pb.Enum):
     """Deletions."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AlarmMember(_pb.Message, name="etcdserverpb.AlarmMember", pool=default_message_pool):
     """An alarm of a member."""
 
-    member_id: "int" = _pb.field(1, "uint64", name="memberID")
+    member_id: "int" = _pb.declare(1, "uint64", name="memberID")
     """Whose."""
 
-    alarm: "AlarmType" = _pb.field(2, "enum", default_factory=lambda: AlarmType(0))
+    alarm: "AlarmType" = _pb.declare(2, "enum", default_factory=lambda: AlarmType(0))
     """Which."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AlarmRequest(_pb.Message, name="etcdserverpb.AlarmRequest", pool=default_message_pool):
     """Asks about alarms, or changes them."""
 
-    action: "AlarmRequestAlarmAction" = _pb.field(1, "enum", default_factory=lambda: AlarmRequestAlarmAction(0))
+    action: "AlarmRequestAlarmAction" = _pb.declare(1, "enum", default_factory=lambda: AlarmRequestAlarmAction(0))
     """What to do."""
 
-    member_id: "int" = _pb.field(2, "uint64", name="memberID")
+    member_id: "int" = _pb.declare(2, "uint64", name="memberID")
     """Whose; 0 for those of all members."""
 
-    alarm: "AlarmType" = _pb.field(3, "enum", default_factory=lambda: AlarmType(0))
+    alarm: "AlarmType" = _pb.declare(3, "enum", default_factory=lambda: AlarmType(0))
     """Which."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AlarmResponse(_pb.Message, name="etcdserverpb.AlarmResponse", pool=default_message_pool):
     """The alarms that were asked for."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    alarms: "list[AlarmMember]" = _pb.field(2, "message", repeated=True)
+    alarms: "list[AlarmMember]" = _pb.declare(2, "message", repeated=True)
     """The alarms."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthEnableRequest(_pb.Message, name="etcdserverpb.AuthEnableRequest", pool=default_message_pool):
     """Turns on logging in."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthEnableResponse(_pb.Message, name="etcdserverpb.AuthEnableResponse", pool=default_message_pool):
     """It is turned on."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthRoleAddRequest(_pb.Message, name="etcdserverpb.AuthRoleAddRequest", pool=default_message_pool):
     """Makes a role."""
 
-    name: "str" = _pb.field(1, "string")
+    name: "str" = _pb.declare(1, "string")
     """The name."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthRoleAddResponse(_pb.Message, name="etcdserverpb.AuthRoleAddResponse", pool=default_message_pool):
     """The role was made."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthRoleGrantPermissionRequest(
     _pb.Message, name="etcdserverpb.AuthRoleGrantPermissionRequest", pool=default_message_pool
 ):
     """Gives a role a right."""
 
-    name: "str" = _pb.field(1, "string")
+    name: "str" = _pb.declare(1, "string")
     """The role."""
 
-    perm: "authpb.Permission | None" = _pb.field(2, "message", optional=True)
+    perm: "authpb.Permission | None" = _pb.declare(2, "message", optional=True)
     """The right."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthRoleGrantPermissionResponse(
     _pb.Message, name="etcdserverpb.AuthRoleGrantPermissionResponse", pool=default_message_pool
 ):
     """The role has the right."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthUserAddRequest(_pb.Message, name="etcdserverpb.AuthUserAddRequest", pool=default_message_pool):
     """Makes a user."""
 
-    name: "str" = _pb.field(1, "string")
+    name: "str" = _pb.declare(1, "string")
     """The name."""
 
-    password: "str" = _pb.field(2, "string")
+    password: "str" = _pb.declare(2, "string")
     """The password."""
 
-    options: "authpb.UserAddOptions | None" = _pb.field(3, "message", optional=True)
+    options: "authpb.UserAddOptions | None" = _pb.declare(3, "message", optional=True)
     """How."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthUserAddResponse(_pb.Message, name="etcdserverpb.AuthUserAddResponse", pool=default_message_pool):
     """The user was made."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthUserGrantRoleRequest(_pb.Message, name="etcdserverpb.AuthUserGrantRoleRequest", pool=default_message_pool):
     """Gives a user a role."""
 
-    user: "str" = _pb.field(1, "string")
+    user: "str" = _pb.declare(1, "string")
     """The user."""
 
-    role: "str" = _pb.field(2, "string")
+    role: "str" = _pb.declare(2, "string")
     """The role."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthUserGrantRoleResponse(_pb.Message, name="etcdserverpb.AuthUserGrantRoleResponse", pool=default_message_pool):
     """The user has the role."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthenticateRequest(_pb.Message, name="etcdserverpb.AuthenticateRequest", pool=default_message_pool):
     """Logs in."""
 
-    name: "str" = _pb.field(1, "string")
+    name: "str" = _pb.declare(1, "string")
     """The user."""
 
-    password: "str" = _pb.field(2, "string")
+    password: "str" = _pb.declare(2, "string")
     """The password."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AuthenticateResponse(_pb.Message, name="etcdserverpb.AuthenticateResponse", pool=default_message_pool):
     """The user is logged in."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    token: "str" = _pb.field(2, "string")
+    token: "str" = _pb.declare(2, "string")
     """What to send with each request as `token`."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class CompactionRequest(_pb.Message, name="etcdserverpb.CompactionRequest", pool=default_message_pool):
     """Forgets the versions of keys that were replaced before a revision."""
 
-    revision: "int" = _pb.field(1, "int64")
+    revision: "int" = _pb.declare(1, "int64")
     """The oldest revision that can be read afterwards."""
 
-    physical: "bool" = _pb.field(2, "bool")
+    physical: "bool" = _pb.declare(2, "bool")
     """Answer when the room is free as well."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class CompactionResponse(_pb.Message, name="etcdserverpb.CompactionResponse", pool=default_message_pool):
     """They are forgotten."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Compare(_pb.Message, name="etcdserverpb.Compare", pool=default_message_pool):
     """A condition on a key.
 
@@ -379,31 +378,31 @@ class Compare(_pb.Message, name="etcdserverpb.Compare", pool=default_message_poo
         - target_union: With what; the one that the target says.
     """
 
-    result: "CompareCompareResult" = _pb.field(1, "enum", default_factory=lambda: CompareCompareResult(0))
+    result: "CompareCompareResult" = _pb.declare(1, "enum", default_factory=lambda: CompareCompareResult(0))
     """How."""
 
-    target: "CompareCompareTarget" = _pb.field(2, "enum", default_factory=lambda: CompareCompareTarget(0))
+    target: "CompareCompareTarget" = _pb.declare(2, "enum", default_factory=lambda: CompareCompareTarget(0))
     """What."""
 
-    key: "bytes" = _pb.field(3, "bytes")
+    key: "bytes" = _pb.declare(3, "bytes")
     """Of which key."""
 
-    version: "int | None" = _pb.field(4, "int64", optional=True, group="target_union")
+    version: "int | None" = _pb.declare(4, "int64", optional=True, group="target_union")
     """The version."""
 
-    create_revision: "int | None" = _pb.field(5, "int64", optional=True, group="target_union")
+    create_revision: "int | None" = _pb.declare(5, "int64", optional=True, group="target_union")
     """The revision of creation."""
 
-    mod_revision: "int | None" = _pb.field(6, "int64", optional=True, group="target_union")
+    mod_revision: "int | None" = _pb.declare(6, "int64", optional=True, group="target_union")
     """The revision of the last change."""
 
-    value: "bytes | None" = _pb.field(7, "bytes", optional=True, group="target_union")
+    value: "bytes | None" = _pb.declare(7, "bytes", optional=True, group="target_union")
     """The value."""
 
-    lease: "int | None" = _pb.field(8, "int64", optional=True, group="target_union")
+    lease: "int | None" = _pb.declare(8, "int64", optional=True, group="target_union")
     """The lease."""
 
-    range_end: "bytes" = _pb.field(64, "bytes")
+    range_end: "bytes" = _pb.declare(64, "bytes")
     """Compare every key up to here."""
 
     if typing.TYPE_CHECKING:
@@ -413,404 +412,404 @@ class Compare(_pb.Message, name="etcdserverpb.Compare", pool=default_message_poo
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DefragmentRequest(_pb.Message, name="etcdserverpb.DefragmentRequest", pool=default_message_pool):
     """Gives room on the disk back."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DefragmentResponse(_pb.Message, name="etcdserverpb.DefragmentResponse", pool=default_message_pool):
     """It was given back."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DeleteRangeRequest(_pb.Message, name="etcdserverpb.DeleteRangeRequest", pool=default_message_pool):
     """Deletes the keys of a range."""
 
-    key: "bytes" = _pb.field(1, "bytes")
+    key: "bytes" = _pb.declare(1, "bytes")
     """The first key."""
 
-    range_end: "bytes" = _pb.field(2, "bytes")
+    range_end: "bytes" = _pb.declare(2, "bytes")
     """The end, as in a RangeRequest."""
 
-    prev_kv: "bool" = _pb.field(3, "bool")
+    prev_kv: "bool" = _pb.declare(3, "bool")
     """Return the keys as they were."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DeleteRangeResponse(_pb.Message, name="etcdserverpb.DeleteRangeResponse", pool=default_message_pool):
     """Keys were deleted."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    deleted: "int" = _pb.field(2, "int64")
+    deleted: "int" = _pb.declare(2, "int64")
     """How many."""
 
-    prev_kvs: "list[mvccpb.KeyValue]" = _pb.field(3, "message", repeated=True)
+    prev_kvs: "list[mvccpb.KeyValue]" = _pb.declare(3, "message", repeated=True)
     """The keys as they were, if they were asked for."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseGrantRequest(_pb.Message, name="etcdserverpb.LeaseGrantRequest", pool=default_message_pool):
     """Makes a lease."""
 
-    ttl: "int" = _pb.field(1, "int64", name="TTL")
+    ttl: "int" = _pb.declare(1, "int64", name="TTL")
     """How long it lives without being prolonged, in seconds."""
 
-    id: "int" = _pb.field(2, "int64", name="ID")
+    id: "int" = _pb.declare(2, "int64", name="ID")
     """Its number; 0 to have one chosen."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseGrantResponse(_pb.Message, name="etcdserverpb.LeaseGrantResponse", pool=default_message_pool):
     """A lease was made."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    id: "int" = _pb.field(2, "int64", name="ID")
+    id: "int" = _pb.declare(2, "int64", name="ID")
     """Its number."""
 
-    ttl: "int" = _pb.field(3, "int64", name="TTL")
+    ttl: "int" = _pb.declare(3, "int64", name="TTL")
     """How long it lives, in seconds."""
 
-    error: "str" = _pb.field(4, "string")
+    error: "str" = _pb.declare(4, "string")
     """Why there is none."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseKeepAliveRequest(_pb.Message, name="etcdserverpb.LeaseKeepAliveRequest", pool=default_message_pool):
     """Prolongs a lease to its whole time."""
 
-    id: "int" = _pb.field(1, "int64", name="ID")
+    id: "int" = _pb.declare(1, "int64", name="ID")
     """Which one."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseKeepAliveResponse(_pb.Message, name="etcdserverpb.LeaseKeepAliveResponse", pool=default_message_pool):
     """A lease was prolonged."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    id: "int" = _pb.field(2, "int64", name="ID")
+    id: "int" = _pb.declare(2, "int64", name="ID")
     """Which one."""
 
-    ttl: "int" = _pb.field(3, "int64", name="TTL")
+    ttl: "int" = _pb.declare(3, "int64", name="TTL")
     """How long it lives from now on, in seconds; 0 if there is no such lease."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseLeasesRequest(_pb.Message, name="etcdserverpb.LeaseLeasesRequest", pool=default_message_pool):
     """Asks for all leases."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseLeasesResponse(_pb.Message, name="etcdserverpb.LeaseLeasesResponse", pool=default_message_pool):
     """All leases."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    leases: "list[LeaseStatus]" = _pb.field(2, "message", repeated=True)
+    leases: "list[LeaseStatus]" = _pb.declare(2, "message", repeated=True)
     """The leases."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseRevokeRequest(_pb.Message, name="etcdserverpb.LeaseRevokeRequest", pool=default_message_pool):
     """Ends a lease."""
 
-    id: "int" = _pb.field(1, "int64", name="ID")
+    id: "int" = _pb.declare(1, "int64", name="ID")
     """Which one."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseRevokeResponse(_pb.Message, name="etcdserverpb.LeaseRevokeResponse", pool=default_message_pool):
     """A lease was ended."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseStatus(_pb.Message, name="etcdserverpb.LeaseStatus", pool=default_message_pool):
     """One lease."""
 
-    id: "int" = _pb.field(1, "int64", name="ID")
+    id: "int" = _pb.declare(1, "int64", name="ID")
     """Its number."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseTimeToLiveRequest(_pb.Message, name="etcdserverpb.LeaseTimeToLiveRequest", pool=default_message_pool):
     """Asks about a lease."""
 
-    id: "int" = _pb.field(1, "int64", name="ID")
+    id: "int" = _pb.declare(1, "int64", name="ID")
     """Which one."""
 
-    keys: "bool" = _pb.field(2, "bool")
+    keys: "bool" = _pb.declare(2, "bool")
     """Tell its keys."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LeaseTimeToLiveResponse(_pb.Message, name="etcdserverpb.LeaseTimeToLiveResponse", pool=default_message_pool):
     """What is known of a lease."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    id: "int" = _pb.field(2, "int64", name="ID")
+    id: "int" = _pb.declare(2, "int64", name="ID")
     """Which one."""
 
-    ttl: "int" = _pb.field(3, "int64", name="TTL")
+    ttl: "int" = _pb.declare(3, "int64", name="TTL")
     """How long it lives, in seconds; -1 if there is no such lease."""
 
-    granted_ttl: "int" = _pb.field(4, "int64", name="grantedTTL")
+    granted_ttl: "int" = _pb.declare(4, "int64", name="grantedTTL")
     """How long it was made for, in seconds."""
 
-    keys: "list[bytes]" = _pb.field(5, "bytes", repeated=True)
+    keys: "list[bytes]" = _pb.declare(5, "bytes", repeated=True)
     """Its keys, if they were asked for."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Member(_pb.Message, name="etcdserverpb.Member", pool=default_message_pool):
     """One member of the cluster."""
 
-    id: "int" = _pb.field(1, "uint64", name="ID")
+    id: "int" = _pb.declare(1, "uint64", name="ID")
     """Its number."""
 
-    name: "str" = _pb.field(2, "string")
+    name: "str" = _pb.declare(2, "string")
     """Its name; empty until it has begun."""
 
-    peer_ur_ls: "list[str]" = _pb.field(3, "string", repeated=True, name="peerURLs")
+    peer_ur_ls: "list[str]" = _pb.declare(3, "string", repeated=True, name="peerURLs")
     """Where the other members reach it."""
 
-    client_ur_ls: "list[str]" = _pb.field(4, "string", repeated=True, name="clientURLs")
+    client_ur_ls: "list[str]" = _pb.declare(4, "string", repeated=True, name="clientURLs")
     """Where clients reach it."""
 
-    is_learner: "bool" = _pb.field(5, "bool", name="isLearner")
+    is_learner: "bool" = _pb.declare(5, "bool", name="isLearner")
     """It follows, and has no vote."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberAddRequest(_pb.Message, name="etcdserverpb.MemberAddRequest", pool=default_message_pool):
     """Adds a member."""
 
-    peer_ur_ls: "list[str]" = _pb.field(1, "string", repeated=True, name="peerURLs")
+    peer_ur_ls: "list[str]" = _pb.declare(1, "string", repeated=True, name="peerURLs")
     """Where the other members reach it."""
 
-    is_learner: "bool" = _pb.field(2, "bool", name="isLearner")
+    is_learner: "bool" = _pb.declare(2, "bool", name="isLearner")
     """Give it no vote."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberAddResponse(_pb.Message, name="etcdserverpb.MemberAddResponse", pool=default_message_pool):
     """A member was added."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    member: "Member | None" = _pb.field(2, "message", optional=True)
+    member: "Member | None" = _pb.declare(2, "message", optional=True)
     """The new one."""
 
-    members: "list[Member]" = _pb.field(3, "message", repeated=True)
+    members: "list[Member]" = _pb.declare(3, "message", repeated=True)
     """All of them."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberListRequest(_pb.Message, name="etcdserverpb.MemberListRequest", pool=default_message_pool):
     """Asks for the members."""
 
-    linearizable: "bool" = _pb.field(1, "bool")
+    linearizable: "bool" = _pb.declare(1, "bool")
     """As the leader knows them; otherwise as the member does that is asked."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberListResponse(_pb.Message, name="etcdserverpb.MemberListResponse", pool=default_message_pool):
     """The members."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    members: "list[Member]" = _pb.field(2, "message", repeated=True)
+    members: "list[Member]" = _pb.declare(2, "message", repeated=True)
     """All of them."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberPromoteRequest(_pb.Message, name="etcdserverpb.MemberPromoteRequest", pool=default_message_pool):
     """Gives a learner a vote."""
 
-    id: "int" = _pb.field(1, "uint64", name="ID")
+    id: "int" = _pb.declare(1, "uint64", name="ID")
     """Which one."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberPromoteResponse(_pb.Message, name="etcdserverpb.MemberPromoteResponse", pool=default_message_pool):
     """The learner has a vote."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    members: "list[Member]" = _pb.field(2, "message", repeated=True)
+    members: "list[Member]" = _pb.declare(2, "message", repeated=True)
     """All members."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberRemoveRequest(_pb.Message, name="etcdserverpb.MemberRemoveRequest", pool=default_message_pool):
     """Takes a member out."""
 
-    id: "int" = _pb.field(1, "uint64", name="ID")
+    id: "int" = _pb.declare(1, "uint64", name="ID")
     """Which one."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberRemoveResponse(_pb.Message, name="etcdserverpb.MemberRemoveResponse", pool=default_message_pool):
     """A member was taken out."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    members: "list[Member]" = _pb.field(2, "message", repeated=True)
+    members: "list[Member]" = _pb.declare(2, "message", repeated=True)
     """Those that are left."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberUpdateRequest(_pb.Message, name="etcdserverpb.MemberUpdateRequest", pool=default_message_pool):
     """Says where the others reach a member from now on."""
 
-    id: "int" = _pb.field(1, "uint64", name="ID")
+    id: "int" = _pb.declare(1, "uint64", name="ID")
     """Which one."""
 
-    peer_ur_ls: "list[str]" = _pb.field(2, "string", repeated=True, name="peerURLs")
+    peer_ur_ls: "list[str]" = _pb.declare(2, "string", repeated=True, name="peerURLs")
     """Where."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberUpdateResponse(_pb.Message, name="etcdserverpb.MemberUpdateResponse", pool=default_message_pool):
     """The others know."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    members: "list[Member]" = _pb.field(2, "message", repeated=True)
+    members: "list[Member]" = _pb.declare(2, "message", repeated=True)
     """All members."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MoveLeaderRequest(_pb.Message, name="etcdserverpb.MoveLeaderRequest", pool=default_message_pool):
     """Has the leader hand over."""
 
-    target_id: "int" = _pb.field(1, "uint64", name="targetID")
+    target_id: "int" = _pb.declare(1, "uint64", name="targetID")
     """The member that is to lead."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MoveLeaderResponse(_pb.Message, name="etcdserverpb.MoveLeaderResponse", pool=default_message_pool):
     """It leads."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class PutRequest(_pb.Message, name="etcdserverpb.PutRequest", pool=default_message_pool):
     """Writes one key."""
 
-    key: "bytes" = _pb.field(1, "bytes")
+    key: "bytes" = _pb.declare(1, "bytes")
     """The key."""
 
-    value: "bytes" = _pb.field(2, "bytes")
+    value: "bytes" = _pb.declare(2, "bytes")
     """The value."""
 
-    lease: "int" = _pb.field(3, "int64")
+    lease: "int" = _pb.declare(3, "int64")
     """The lease that the key dies with; 0 for none."""
 
-    prev_kv: "bool" = _pb.field(4, "bool")
+    prev_kv: "bool" = _pb.declare(4, "bool")
     """Return the key as it was."""
 
-    ignore_value: "bool" = _pb.field(5, "bool")
+    ignore_value: "bool" = _pb.declare(5, "bool")
     """Keep the value."""
 
-    ignore_lease: "bool" = _pb.field(6, "bool")
+    ignore_lease: "bool" = _pb.declare(6, "bool")
     """Keep the lease."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class PutResponse(_pb.Message, name="etcdserverpb.PutResponse", pool=default_message_pool):
     """A key was written."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    prev_kv: "mvccpb.KeyValue | None" = _pb.field(2, "message", optional=True)
+    prev_kv: "mvccpb.KeyValue | None" = _pb.declare(2, "message", optional=True)
     """The key as it was, if it was asked for."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RangeRequest(_pb.Message, name="etcdserverpb.RangeRequest", pool=default_message_pool):
     """Asks for the keys from `key` up to, and without, `range_end`."""
 
-    key: "bytes" = _pb.field(1, "bytes")
+    key: "bytes" = _pb.declare(1, "bytes")
     """The first key."""
 
-    range_end: "bytes" = _pb.field(2, "bytes")
+    range_end: "bytes" = _pb.declare(2, "bytes")
     """The end; empty for one key, a zero byte for all from `key` on."""
 
-    limit: "int" = _pb.field(3, "int64")
+    limit: "int" = _pb.declare(3, "int64")
     """At most so many keys; 0 for all."""
 
-    revision: "int" = _pb.field(4, "int64")
+    revision: "int" = _pb.declare(4, "int64")
     """The revision to read at; 0 for the newest."""
 
-    sort_order: "RangeRequestSortOrder" = _pb.field(5, "enum", default_factory=lambda: RangeRequestSortOrder(0))
+    sort_order: "RangeRequestSortOrder" = _pb.declare(5, "enum", default_factory=lambda: RangeRequestSortOrder(0))
     """The order of the answer."""
 
-    sort_target: "RangeRequestSortTarget" = _pb.field(6, "enum", default_factory=lambda: RangeRequestSortTarget(0))
+    sort_target: "RangeRequestSortTarget" = _pb.declare(6, "enum", default_factory=lambda: RangeRequestSortTarget(0))
     """What the order goes by."""
 
-    serializable: "bool" = _pb.field(7, "bool")
+    serializable: "bool" = _pb.declare(7, "bool")
     """Any member may answer by itself, perhaps with old values."""
 
-    keys_only: "bool" = _pb.field(8, "bool")
+    keys_only: "bool" = _pb.declare(8, "bool")
     """Leave out the values."""
 
-    count_only: "bool" = _pb.field(9, "bool")
+    count_only: "bool" = _pb.declare(9, "bool")
     """Leave out everything but the number."""
 
-    min_mod_revision: "int" = _pb.field(10, "int64")
+    min_mod_revision: "int" = _pb.declare(10, "int64")
     """Leave out what was changed before this revision."""
 
-    max_mod_revision: "int" = _pb.field(11, "int64")
+    max_mod_revision: "int" = _pb.declare(11, "int64")
     """Leave out what was changed after this revision."""
 
-    min_create_revision: "int" = _pb.field(12, "int64")
+    min_create_revision: "int" = _pb.declare(12, "int64")
     """Leave out what was created before this revision."""
 
-    max_create_revision: "int" = _pb.field(13, "int64")
+    max_create_revision: "int" = _pb.declare(13, "int64")
     """Leave out what was created after this revision."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RangeResponse(_pb.Message, name="etcdserverpb.RangeResponse", pool=default_message_pool):
     """The keys of a range."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    kvs: "list[mvccpb.KeyValue]" = _pb.field(2, "message", repeated=True)
+    kvs: "list[mvccpb.KeyValue]" = _pb.declare(2, "message", repeated=True)
     """The keys."""
 
-    more: "bool" = _pb.field(3, "bool")
+    more: "bool" = _pb.declare(3, "bool")
     """Whether the limit cut keys off."""
 
-    count: "int" = _pb.field(4, "int64")
+    count: "int" = _pb.declare(4, "int64")
     """How many keys the range has."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RequestOp(_pb.Message, name="etcdserverpb.RequestOp", pool=default_message_pool):
     """One operation of a transaction.
 
@@ -818,16 +817,16 @@ class RequestOp(_pb.Message, name="etcdserverpb.RequestOp", pool=default_message
         - request: Exactly one is set.
     """
 
-    request_range: "RangeRequest | None" = _pb.field(1, "message", optional=True, group="request")
+    request_range: "RangeRequest | None" = _pb.declare(1, "message", optional=True, group="request")
     """Reads."""
 
-    request_put: "PutRequest | None" = _pb.field(2, "message", optional=True, group="request")
+    request_put: "PutRequest | None" = _pb.declare(2, "message", optional=True, group="request")
     """Writes."""
 
-    request_delete_range: "DeleteRangeRequest | None" = _pb.field(3, "message", optional=True, group="request")
+    request_delete_range: "DeleteRangeRequest | None" = _pb.declare(3, "message", optional=True, group="request")
     """Deletes."""
 
-    request_txn: "TxnRequest | None" = _pb.field(4, "message", optional=True, group="request")
+    request_txn: "TxnRequest | None" = _pb.declare(4, "message", optional=True, group="request")
     """Does a transaction within."""
 
     if typing.TYPE_CHECKING:
@@ -837,24 +836,24 @@ class RequestOp(_pb.Message, name="etcdserverpb.RequestOp", pool=default_message
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ResponseHeader(_pb.Message, name="etcdserverpb.ResponseHeader", pool=default_message_pool):
     """Who answered, and when in the history of the store."""
 
-    cluster_id: "int" = _pb.field(1, "uint64")
+    cluster_id: "int" = _pb.declare(1, "uint64")
     """The cluster."""
 
-    member_id: "int" = _pb.field(2, "uint64")
+    member_id: "int" = _pb.declare(2, "uint64")
     """The member that answered."""
 
-    revision: "int" = _pb.field(3, "int64")
+    revision: "int" = _pb.declare(3, "int64")
     """The revision of the store; of a watch, the one that it has reached."""
 
-    raft_term: "int" = _pb.field(4, "uint64")
+    raft_term: "int" = _pb.declare(4, "uint64")
     """The term of the members' consensus."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ResponseOp(_pb.Message, name="etcdserverpb.ResponseOp", pool=default_message_pool):
     """What came of one operation.
 
@@ -862,16 +861,16 @@ class ResponseOp(_pb.Message, name="etcdserverpb.ResponseOp", pool=default_messa
         - response: The one that answers the operation.
     """
 
-    response_range: "RangeResponse | None" = _pb.field(1, "message", optional=True, group="response")
+    response_range: "RangeResponse | None" = _pb.declare(1, "message", optional=True, group="response")
     """What was read."""
 
-    response_put: "PutResponse | None" = _pb.field(2, "message", optional=True, group="response")
+    response_put: "PutResponse | None" = _pb.declare(2, "message", optional=True, group="response")
     """What was written."""
 
-    response_delete_range: "DeleteRangeResponse | None" = _pb.field(3, "message", optional=True, group="response")
+    response_delete_range: "DeleteRangeResponse | None" = _pb.declare(3, "message", optional=True, group="response")
     """What was deleted."""
 
-    response_txn: "TxnResponse | None" = _pb.field(4, "message", optional=True, group="response")
+    response_txn: "TxnResponse | None" = _pb.declare(4, "message", optional=True, group="response")
     """What the transaction within did."""
 
     if typing.TYPE_CHECKING:
@@ -881,136 +880,136 @@ class ResponseOp(_pb.Message, name="etcdserverpb.ResponseOp", pool=default_messa
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SnapshotRequest(_pb.Message, name="etcdserverpb.SnapshotRequest", pool=default_message_pool):
     """Asks for all that a member holds."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SnapshotResponse(_pb.Message, name="etcdserverpb.SnapshotResponse", pool=default_message_pool):
     """A part of what a member holds."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered; of the first part, when."""
 
-    remaining_bytes: "int" = _pb.field(2, "uint64")
+    remaining_bytes: "int" = _pb.declare(2, "uint64")
     """Bytes that follow after this part."""
 
-    blob: "bytes" = _pb.field(3, "bytes")
+    blob: "bytes" = _pb.declare(3, "bytes")
     """The part."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class StatusRequest(_pb.Message, name="etcdserverpb.StatusRequest", pool=default_message_pool):
     """Asks a member how it is."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class StatusResponse(_pb.Message, name="etcdserverpb.StatusResponse", pool=default_message_pool):
     """How a member is."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    version: "str" = _pb.field(2, "string")
+    version: "str" = _pb.declare(2, "string")
     """The version of the interface that it speaks."""
 
-    db_size: "int" = _pb.field(3, "int64", name="dbSize")
+    db_size: "int" = _pb.declare(3, "int64", name="dbSize")
     """Bytes that its store takes."""
 
-    leader: "int" = _pb.field(4, "uint64")
+    leader: "int" = _pb.declare(4, "uint64")
     """The leader that it knows; 0 for none."""
 
-    raft_index: "int" = _pb.field(5, "uint64", name="raftIndex")
+    raft_index: "int" = _pb.declare(5, "uint64", name="raftIndex")
     """How far the log is committed, as far as it knows."""
 
-    raft_term: "int" = _pb.field(6, "uint64", name="raftTerm")
+    raft_term: "int" = _pb.declare(6, "uint64", name="raftTerm")
     """The term that it knows."""
 
-    raft_applied_index: "int" = _pb.field(7, "uint64", name="raftAppliedIndex")
+    raft_applied_index: "int" = _pb.declare(7, "uint64", name="raftAppliedIndex")
     """How far it has applied the log."""
 
-    errors: "list[str]" = _pb.field(8, "string", repeated=True)
+    errors: "list[str]" = _pb.declare(8, "string", repeated=True)
     """What is wrong."""
 
-    db_size_in_use: "int" = _pb.field(9, "int64", name="dbSizeInUse")
+    db_size_in_use: "int" = _pb.declare(9, "int64", name="dbSizeInUse")
     """Bytes of the store that are in use."""
 
-    is_learner: "bool" = _pb.field(10, "bool", name="isLearner")
+    is_learner: "bool" = _pb.declare(10, "bool", name="isLearner")
     """It has no vote."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TxnRequest(_pb.Message, name="etcdserverpb.TxnRequest", pool=default_message_pool):
     """If all comparisons hold, does the one list, otherwise the other."""
 
-    compare: "list[Compare]" = _pb.field(1, "message", repeated=True)
+    compare: "list[Compare]" = _pb.declare(1, "message", repeated=True)
     """The conditions."""
 
-    success: "list[RequestOp]" = _pb.field(2, "message", repeated=True)
+    success: "list[RequestOp]" = _pb.declare(2, "message", repeated=True)
     """What is done when all hold."""
 
-    failure: "list[RequestOp]" = _pb.field(3, "message", repeated=True)
+    failure: "list[RequestOp]" = _pb.declare(3, "message", repeated=True)
     """What is done otherwise."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TxnResponse(_pb.Message, name="etcdserverpb.TxnResponse", pool=default_message_pool):
     """What a transaction did."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered."""
 
-    succeeded: "bool" = _pb.field(2, "bool")
+    succeeded: "bool" = _pb.declare(2, "bool")
     """Whether all comparisons held."""
 
-    responses: "list[ResponseOp]" = _pb.field(3, "message", repeated=True)
+    responses: "list[ResponseOp]" = _pb.declare(3, "message", repeated=True)
     """The answers to the operations of the list that was done."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class WatchCancelRequest(_pb.Message, name="etcdserverpb.WatchCancelRequest", pool=default_message_pool):
     """Closes a watch."""
 
-    watch_id: "int" = _pb.field(1, "int64")
+    watch_id: "int" = _pb.declare(1, "int64")
     """Which one."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class WatchCreateRequest(_pb.Message, name="etcdserverpb.WatchCreateRequest", pool=default_message_pool):
     """Opens a watch on a range of keys."""
 
-    key: "bytes" = _pb.field(1, "bytes")
+    key: "bytes" = _pb.declare(1, "bytes")
     """The first key."""
 
-    range_end: "bytes" = _pb.field(2, "bytes")
+    range_end: "bytes" = _pb.declare(2, "bytes")
     """The end, as in a RangeRequest."""
 
-    start_revision: "int" = _pb.field(3, "int64")
+    start_revision: "int" = _pb.declare(3, "int64")
     """The first revision to tell of; 0 for from now on."""
 
-    progress_notify: "bool" = _pb.field(4, "bool")
+    progress_notify: "bool" = _pb.declare(4, "bool")
     """Tell now and then how far the watch has come."""
 
-    filters: "list[WatchCreateRequestFilterType]" = _pb.field(5, "enum", repeated=True)
+    filters: "list[WatchCreateRequestFilterType]" = _pb.declare(5, "enum", repeated=True)
     """What is left out."""
 
-    prev_kv: "bool" = _pb.field(6, "bool")
+    prev_kv: "bool" = _pb.declare(6, "bool")
     """Tell the keys as they were."""
 
-    watch_id: "int" = _pb.field(7, "int64")
+    watch_id: "int" = _pb.declare(7, "int64")
     """The number of the watch; 0 to have one chosen."""
 
-    fragment: "bool" = _pb.field(8, "bool")
+    fragment: "bool" = _pb.declare(8, "bool")
     """Large answers may come in parts."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class WatchProgressRequest(_pb.Message, name="etcdserverpb.WatchProgressRequest", pool=default_message_pool):
     """Asks how far the watches have come."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class WatchRequest(_pb.Message, name="etcdserverpb.WatchRequest", pool=default_message_pool):
     """One wish on a watch stream.
 
@@ -1018,13 +1017,13 @@ class WatchRequest(_pb.Message, name="etcdserverpb.WatchRequest", pool=default_m
         - request_union: Exactly one is set.
     """
 
-    create_request: "WatchCreateRequest | None" = _pb.field(1, "message", optional=True, group="request_union")
+    create_request: "WatchCreateRequest | None" = _pb.declare(1, "message", optional=True, group="request_union")
     """Open a watch."""
 
-    cancel_request: "WatchCancelRequest | None" = _pb.field(2, "message", optional=True, group="request_union")
+    cancel_request: "WatchCancelRequest | None" = _pb.declare(2, "message", optional=True, group="request_union")
     """Close a watch."""
 
-    progress_request: "WatchProgressRequest | None" = _pb.field(3, "message", optional=True, group="request_union")
+    progress_request: "WatchProgressRequest | None" = _pb.declare(3, "message", optional=True, group="request_union")
     """Tell how far the watches have come."""
 
     if typing.TYPE_CHECKING:
@@ -1034,32 +1033,32 @@ class WatchRequest(_pb.Message, name="etcdserverpb.WatchRequest", pool=default_m
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class WatchResponse(_pb.Message, name="etcdserverpb.WatchResponse", pool=default_message_pool):
     """News of a watch."""
 
-    header: "ResponseHeader | None" = _pb.field(1, "message", optional=True)
+    header: "ResponseHeader | None" = _pb.declare(1, "message", optional=True)
     """Who answered, and how far the watch has come."""
 
-    watch_id: "int" = _pb.field(2, "int64")
+    watch_id: "int" = _pb.declare(2, "int64")
     """Which watch."""
 
-    created: "bool" = _pb.field(3, "bool")
+    created: "bool" = _pb.declare(3, "bool")
     """The watch was opened."""
 
-    canceled: "bool" = _pb.field(4, "bool")
+    canceled: "bool" = _pb.declare(4, "bool")
     """The watch was closed."""
 
-    compact_revision: "int" = _pb.field(5, "int64")
+    compact_revision: "int" = _pb.declare(5, "int64")
     """What the watch asked for is forgotten up to this revision; 0 otherwise."""
 
-    cancel_reason: "str" = _pb.field(6, "string")
+    cancel_reason: "str" = _pb.declare(6, "string")
     """Why the watch was closed."""
 
-    fragment: "bool" = _pb.field(7, "bool")
+    fragment: "bool" = _pb.declare(7, "bool")
     """More parts of the same answer follow."""
 
-    events: "list[mvccpb.Event]" = _pb.field(11, "message", repeated=True)
+    events: "list[mvccpb.Event]" = _pb.declare(11, "message", repeated=True)
     """What happened, in order."""
 
 

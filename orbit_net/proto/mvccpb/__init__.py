@@ -2,8 +2,6 @@
 # This file has been @generated
 # sources: mvccpb/kv.proto
 
-from dataclasses import dataclass
-
 from orbit_net import message as _pb
 
 from ..message_pool import default_message_pool
@@ -23,38 +21,38 @@ class EventEventType(_pb.Enum):
     """The key was deleted, or its lease ended."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Event(_pb.Message, name="mvccpb.Event", pool=default_message_pool):
     """One change of one key."""
 
-    type: "EventEventType" = _pb.field(1, "enum", default_factory=lambda: EventEventType(0))
+    type: "EventEventType" = _pb.declare(1, "enum", default_factory=lambda: EventEventType(0))
     """What happened."""
 
-    kv: "KeyValue | None" = _pb.field(2, "message", optional=True)
+    kv: "KeyValue | None" = _pb.declare(2, "message", optional=True)
     """The key after the change; of a deleted one, only its name and the revision."""
 
-    prev_kv: "KeyValue | None" = _pb.field(3, "message", optional=True)
+    prev_kv: "KeyValue | None" = _pb.declare(3, "message", optional=True)
     """The key before the change, if the watcher asked for it."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class KeyValue(_pb.Message, name="mvccpb.KeyValue", pool=default_message_pool):
     """One key with its value and its history in numbers."""
 
-    key: "bytes" = _pb.field(1, "bytes")
+    key: "bytes" = _pb.declare(1, "bytes")
     """The key; never empty."""
 
-    create_revision: "int" = _pb.field(2, "int64")
+    create_revision: "int" = _pb.declare(2, "int64")
     """The store's revision when the key was last created."""
 
-    mod_revision: "int" = _pb.field(3, "int64")
+    mod_revision: "int" = _pb.declare(3, "int64")
     """The store's revision when the key was last changed."""
 
-    version: "int" = _pb.field(4, "int64")
+    version: "int" = _pb.declare(4, "int64")
     """How often the key was changed since its creation."""
 
-    value: "bytes" = _pb.field(5, "bytes")
+    value: "bytes" = _pb.declare(5, "bytes")
     """The value."""
 
-    lease: "int" = _pb.field(6, "int64")
+    lease: "int" = _pb.declare(6, "int64")
     """The lease that the key dies with; 0 for none."""

@@ -4,7 +4,6 @@
 
 import typing
 import warnings
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -99,116 +98,116 @@ class Syntax(_pb.Enum):
     EDITIONS = 2
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Any(_pb.AnyBase, name="google.protobuf.Any", pool=default_message_pool):
-    type_url: "str" = _pb.field(1, "string")
-    value: "bytes" = _pb.field(2, "bytes")
+    type_url: "str" = _pb.declare(1, "string")
+    value: "bytes" = _pb.declare(2, "bytes")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Api(_pb.Message, name="google.protobuf.Api", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    methods: "list[Method]" = _pb.field(2, "message", repeated=True)
-    options: "list[Option]" = _pb.field(3, "message", repeated=True)
-    version: "str" = _pb.field(4, "string")
-    source_context: "SourceContext | None" = _pb.field(5, "message", optional=True)
-    mixins: "list[Mixin]" = _pb.field(6, "message", repeated=True)
-    syntax: "Syntax" = _pb.field(7, "enum", default_factory=lambda: Syntax(0))
-    edition: "str" = _pb.field(8, "string")
+    name: "str" = _pb.declare(1, "string")
+    methods: "list[Method]" = _pb.declare(2, "message", repeated=True)
+    options: "list[Option]" = _pb.declare(3, "message", repeated=True)
+    version: "str" = _pb.declare(4, "string")
+    source_context: "SourceContext | None" = _pb.declare(5, "message", optional=True)
+    mixins: "list[Mixin]" = _pb.declare(6, "message", repeated=True)
+    syntax: "Syntax" = _pb.declare(7, "enum", default_factory=lambda: Syntax(0))
+    edition: "str" = _pb.declare(8, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BoolValue(_pb.WrapperBase[bool], name="google.protobuf.BoolValue", pool=default_message_pool):
-    value: "bool" = _pb.field(1, "bool")
+    value: "bool" = _pb.declare(1, "bool")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BytesValue(_pb.WrapperBase[bytes], name="google.protobuf.BytesValue", pool=default_message_pool):
-    value: "bytes" = _pb.field(1, "bytes")
+    value: "bytes" = _pb.declare(1, "bytes")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DoubleValue(_pb.WrapperBase[float], name="google.protobuf.DoubleValue", pool=default_message_pool):
-    value: "float" = _pb.field(1, "double")
+    value: "float" = _pb.declare(1, "double")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Duration(_pb.DurationBase, name="google.protobuf.Duration", pool=default_message_pool):
-    seconds: "int" = _pb.field(1, "int64")
-    nanos: "int" = _pb.field(2, "int32")
+    seconds: "int" = _pb.declare(1, "int64")
+    nanos: "int" = _pb.declare(2, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Empty(_pb.Message, name="google.protobuf.Empty", pool=default_message_pool):
     pass
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Enum(_pb.Message, name="google.protobuf.Enum", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    enumvalue: "list[EnumValue]" = _pb.field(2, "message", repeated=True)
-    options: "list[Option]" = _pb.field(3, "message", repeated=True)
-    source_context: "SourceContext | None" = _pb.field(4, "message", optional=True)
-    syntax: "Syntax" = _pb.field(5, "enum", default_factory=lambda: Syntax(0))
-    edition: "str" = _pb.field(6, "string")
+    name: "str" = _pb.declare(1, "string")
+    enumvalue: "list[EnumValue]" = _pb.declare(2, "message", repeated=True)
+    options: "list[Option]" = _pb.declare(3, "message", repeated=True)
+    source_context: "SourceContext | None" = _pb.declare(4, "message", optional=True)
+    syntax: "Syntax" = _pb.declare(5, "enum", default_factory=lambda: Syntax(0))
+    edition: "str" = _pb.declare(6, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class EnumValue(_pb.Message, name="google.protobuf.EnumValue", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    number: "int" = _pb.field(2, "int32")
-    options: "list[Option]" = _pb.field(3, "message", repeated=True)
+    name: "str" = _pb.declare(1, "string")
+    number: "int" = _pb.declare(2, "int32")
+    options: "list[Option]" = _pb.declare(3, "message", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Field(_pb.Message, name="google.protobuf.Field", pool=default_message_pool):
-    kind: "FieldKind" = _pb.field(1, "enum", default_factory=lambda: FieldKind(0))
-    cardinality: "FieldCardinality" = _pb.field(2, "enum", default_factory=lambda: FieldCardinality(0))
-    number: "int" = _pb.field(3, "int32")
-    name: "str" = _pb.field(4, "string")
-    type_url: "str" = _pb.field(6, "string")
-    oneof_index: "int" = _pb.field(7, "int32")
-    packed: "bool" = _pb.field(8, "bool")
-    options: "list[Option]" = _pb.field(9, "message", repeated=True)
-    json_name: "str" = _pb.field(10, "string")
-    default_value: "str" = _pb.field(11, "string")
+    kind: "FieldKind" = _pb.declare(1, "enum", default_factory=lambda: FieldKind(0))
+    cardinality: "FieldCardinality" = _pb.declare(2, "enum", default_factory=lambda: FieldCardinality(0))
+    number: "int" = _pb.declare(3, "int32")
+    name: "str" = _pb.declare(4, "string")
+    type_url: "str" = _pb.declare(6, "string")
+    oneof_index: "int" = _pb.declare(7, "int32")
+    packed: "bool" = _pb.declare(8, "bool")
+    options: "list[Option]" = _pb.declare(9, "message", repeated=True)
+    json_name: "str" = _pb.declare(10, "string")
+    default_value: "str" = _pb.declare(11, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class FieldMask(_pb.WellKnownBase, name="google.protobuf.FieldMask", pool=default_message_pool):
-    paths: "list[str]" = _pb.field(1, "string", repeated=True)
+    paths: "list[str]" = _pb.declare(1, "string", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class FloatValue(_pb.WrapperBase[float], name="google.protobuf.FloatValue", pool=default_message_pool):
-    value: "float" = _pb.field(1, "float")
+    value: "float" = _pb.declare(1, "float")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Int32Value(_pb.WrapperBase[int], name="google.protobuf.Int32Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "int32")
+    value: "int" = _pb.declare(1, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Int64Value(_pb.WrapperBase[int], name="google.protobuf.Int64Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "int64")
+    value: "int" = _pb.declare(1, "int64")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListValue(_pb.WellKnownBase, name="google.protobuf.ListValue", pool=default_message_pool):
-    values: "list[Value]" = _pb.field(1, "message", repeated=True)
+    values: "list[Value]" = _pb.declare(1, "message", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Method(_pb.Message, name="google.protobuf.Method", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    request_type_url: "str" = _pb.field(2, "string")
-    request_streaming: "bool" = _pb.field(3, "bool")
-    response_type_url: "str" = _pb.field(4, "string")
-    response_streaming: "bool" = _pb.field(5, "bool")
-    options: "list[Option]" = _pb.field(6, "message", repeated=True)
-    syntax: "Syntax" = _pb.field(7, "enum", default_factory=lambda: Syntax(0))
-    edition: "str" = _pb.field(8, "string")
+    name: "str" = _pb.declare(1, "string")
+    request_type_url: "str" = _pb.declare(2, "string")
+    request_streaming: "bool" = _pb.declare(3, "bool")
+    response_type_url: "str" = _pb.declare(4, "string")
+    response_streaming: "bool" = _pb.declare(5, "bool")
+    options: "list[Option]" = _pb.declare(6, "message", repeated=True)
+    syntax: "Syntax" = _pb.declare(7, "enum", default_factory=lambda: Syntax(0))
+    edition: "str" = _pb.declare(8, "string")
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -218,72 +217,72 @@ class Method(_pb.Message, name="google.protobuf.Method", pool=default_message_po
             warnings.warn("Method.edition is deprecated", DeprecationWarning)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Mixin(_pb.Message, name="google.protobuf.Mixin", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    root: "str" = _pb.field(2, "string")
+    name: "str" = _pb.declare(1, "string")
+    root: "str" = _pb.declare(2, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Option(_pb.Message, name="google.protobuf.Option", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    value: "Any | None" = _pb.field(2, "message", optional=True)
+    name: "str" = _pb.declare(1, "string")
+    value: "Any | None" = _pb.declare(2, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SourceContext(_pb.Message, name="google.protobuf.SourceContext", pool=default_message_pool):
-    file_name: "str" = _pb.field(1, "string")
+    file_name: "str" = _pb.declare(1, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class StringValue(_pb.WrapperBase[str], name="google.protobuf.StringValue", pool=default_message_pool):
-    value: "str" = _pb.field(1, "string")
+    value: "str" = _pb.declare(1, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Struct(_pb.WellKnownBase, name="google.protobuf.Struct", pool=default_message_pool):
-    fields: "dict[str, Value]" = _pb.field(1, "map", map_meta=betterproto2.map_meta("string", "message"))
+    fields: "dict[str, Value]" = _pb.declare(1, "map", map_meta=betterproto2.map_meta("string", "message"))
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Timestamp(_pb.TimestampBase, name="google.protobuf.Timestamp", pool=default_message_pool):
-    seconds: "int" = _pb.field(1, "int64")
-    nanos: "int" = _pb.field(2, "int32")
+    seconds: "int" = _pb.declare(1, "int64")
+    nanos: "int" = _pb.declare(2, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Type(_pb.Message, name="google.protobuf.Type", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    fields: "list[Field]" = _pb.field(2, "message", repeated=True)
-    oneofs: "list[str]" = _pb.field(3, "string", repeated=True)
-    options: "list[Option]" = _pb.field(4, "message", repeated=True)
-    source_context: "SourceContext | None" = _pb.field(5, "message", optional=True)
-    syntax: "Syntax" = _pb.field(6, "enum", default_factory=lambda: Syntax(0))
-    edition: "str" = _pb.field(7, "string")
+    name: "str" = _pb.declare(1, "string")
+    fields: "list[Field]" = _pb.declare(2, "message", repeated=True)
+    oneofs: "list[str]" = _pb.declare(3, "string", repeated=True)
+    options: "list[Option]" = _pb.declare(4, "message", repeated=True)
+    source_context: "SourceContext | None" = _pb.declare(5, "message", optional=True)
+    syntax: "Syntax" = _pb.declare(6, "enum", default_factory=lambda: Syntax(0))
+    edition: "str" = _pb.declare(7, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class UInt32Value(_pb.WrapperBase[int], name="google.protobuf.UInt32Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "uint32")
+    value: "int" = _pb.declare(1, "uint32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class UInt64Value(_pb.WrapperBase[int], name="google.protobuf.UInt64Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "uint64")
+    value: "int" = _pb.declare(1, "uint64")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Value(_pb.WellKnownBase, name="google.protobuf.Value", pool=default_message_pool):
     """Oneofs:
         - kind
     """
 
-    null_value: "NullValue | None" = _pb.field(1, "enum", optional=True, group="kind")
-    number_value: "float | None" = _pb.field(2, "double", optional=True, group="kind")
-    string_value: "str | None" = _pb.field(3, "string", optional=True, group="kind")
-    bool_value: "bool | None" = _pb.field(4, "bool", optional=True, group="kind")
-    struct_value: "Struct | None" = _pb.field(5, "message", optional=True, group="kind")
-    list_value: "ListValue | None" = _pb.field(6, "message", optional=True, group="kind")
+    null_value: "NullValue | None" = _pb.declare(1, "enum", optional=True, group="kind")
+    number_value: "float | None" = _pb.declare(2, "double", optional=True, group="kind")
+    string_value: "str | None" = _pb.declare(3, "string", optional=True, group="kind")
+    bool_value: "bool | None" = _pb.declare(4, "bool", optional=True, group="kind")
+    struct_value: "Struct | None" = _pb.declare(5, "message", optional=True, group="kind")
+    list_value: "ListValue | None" = _pb.declare(6, "message", optional=True, group="kind")
 
     if typing.TYPE_CHECKING:
 

@@ -3,7 +3,6 @@
 # sources: google/rpc/error_details.proto, google/rpc/status.proto
 
 import datetime
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -29,196 +28,196 @@ __all__ = [
 ]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BadRequest(_pb.Message, name="google.rpc.BadRequest", pool=default_message_pool):
     """What is wrong with a request, whatever the state of the service."""
 
-    field_violations: "list[BadRequestFieldViolation]" = _pb.field(1, "message", repeated=True)
+    field_violations: "list[BadRequestFieldViolation]" = _pb.declare(1, "message", repeated=True)
     """Each field that is wrong."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BadRequestFieldViolation(_pb.Message, name="google.rpc.BadRequest.FieldViolation", pool=default_message_pool):
     """One field that is wrong."""
 
-    field: "str" = _pb.field(1, "string")
+    field: "str" = _pb.declare(1, "string")
     """The path of the field in the request, such as "orders[2].amount"."""
 
-    description: "str" = _pb.field(2, "string")
+    description: "str" = _pb.declare(2, "string")
     """What is wrong with it, for a developer."""
 
-    reason: "str" = _pb.field(3, "string")
+    reason: "str" = _pb.declare(3, "string")
     """The same as a constant in upper snake case, unique within the domain of the ErrorInfo beside it."""
 
-    localized_message: "LocalizedMessage | None" = _pb.field(4, "message", optional=True)
+    localized_message: "LocalizedMessage | None" = _pb.declare(4, "message", optional=True)
     """The same for a user."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DebugInfo(_pb.Message, name="google.rpc.DebugInfo", pool=default_message_pool):
     """What a developer of the server wants to know. Not for the eyes of others."""
 
-    stack_entries: "list[str]" = _pb.field(1, "string", repeated=True)
+    stack_entries: "list[str]" = _pb.declare(1, "string", repeated=True)
     """Where the failure happened, innermost first."""
 
-    detail: "str" = _pb.field(2, "string")
+    detail: "str" = _pb.declare(2, "string")
     """More about it."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ErrorInfo(_pb.Message, name="google.rpc.ErrorInfo", pool=default_message_pool):
     """Why a call failed, as a constant that a program can compare."""
 
-    reason: "str" = _pb.field(1, "string")
+    reason: "str" = _pb.declare(1, "string")
     """The reason, unique within the domain, in upper snake case, such as STOCK_TOO_LOW."""
 
-    domain: "str" = _pb.field(2, "string")
+    domain: "str" = _pb.declare(2, "string")
     """Who gave the reason its meaning: commonly the name of the service."""
 
-    metadata: "dict[str, str]" = _pb.field(3, "map", map_meta=betterproto2.map_meta("string", "string"))
+    metadata: "dict[str, str]" = _pb.declare(3, "map", map_meta=betterproto2.map_meta("string", "string"))
     """More about this failure."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Help(_pb.Message, name="google.rpc.Help", pool=default_message_pool):
     """Where to read on."""
 
-    links: "list[HelpLink]" = _pb.field(1, "message", repeated=True)
+    links: "list[HelpLink]" = _pb.declare(1, "message", repeated=True)
     """The pages."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HelpLink(_pb.Message, name="google.rpc.Help.Link", pool=default_message_pool):
     """One page."""
 
-    description: "str" = _pb.field(1, "string")
+    description: "str" = _pb.declare(1, "string")
     """What it offers."""
 
-    url: "str" = _pb.field(2, "string")
+    url: "str" = _pb.declare(2, "string")
     """Where it is."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LocalizedMessage(_pb.Message, name="google.rpc.LocalizedMessage", pool=default_message_pool):
     """Text for a user."""
 
-    locale: "str" = _pb.field(1, "string")
+    locale: "str" = _pb.declare(1, "string")
     """The language as a BCP 47 tag, such as "de-AT"."""
 
-    message: "str" = _pb.field(2, "string")
+    message: "str" = _pb.declare(2, "string")
     """The text."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class PreconditionFailure(_pb.Message, name="google.rpc.PreconditionFailure", pool=default_message_pool):
     """Which conditions for the call did not hold."""
 
-    violations: "list[PreconditionFailureViolation]" = _pb.field(1, "message", repeated=True)
+    violations: "list[PreconditionFailureViolation]" = _pb.declare(1, "message", repeated=True)
     """Each condition that did not hold."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class PreconditionFailureViolation(
     _pb.Message, name="google.rpc.PreconditionFailure.Violation", pool=default_message_pool
 ):
     """One condition that did not hold."""
 
-    type: "str" = _pb.field(1, "string")
+    type: "str" = _pb.declare(1, "string")
     """The kind of condition, a constant of the service, such as "TERMS"."""
 
-    subject: "str" = _pb.field(2, "string")
+    subject: "str" = _pb.declare(2, "string")
     """What it is about, such as "example.com/terms"."""
 
-    description: "str" = _pb.field(3, "string")
+    description: "str" = _pb.declare(3, "string")
     """How to meet it, for a developer."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class QuotaFailure(_pb.Message, name="google.rpc.QuotaFailure", pool=default_message_pool):
     """Which quotas did not suffice."""
 
-    violations: "list[QuotaFailureViolation]" = _pb.field(1, "message", repeated=True)
+    violations: "list[QuotaFailureViolation]" = _pb.declare(1, "message", repeated=True)
     """Each quota that did not suffice."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class QuotaFailureViolation(_pb.Message, name="google.rpc.QuotaFailure.Violation", pool=default_message_pool):
     """One quota that did not suffice."""
 
-    subject: "str" = _pb.field(1, "string")
+    subject: "str" = _pb.declare(1, "string")
     """Whose quota it is, such as "clientip:192.0.2.1"."""
 
-    description: "str" = _pb.field(2, "string")
+    description: "str" = _pb.declare(2, "string")
     """What was too much, for a developer."""
 
-    api_service: "str" = _pb.field(3, "string")
+    api_service: "str" = _pb.declare(3, "string")
     """The service that keeps the quota; empty when it is the one that was called."""
 
-    quota_metric: "str" = _pb.field(4, "string")
+    quota_metric: "str" = _pb.declare(4, "string")
     """What is counted."""
 
-    quota_id: "str" = _pb.field(5, "string")
+    quota_id: "str" = _pb.declare(5, "string")
     """Which limit of it, unique within the service."""
 
-    quota_dimensions: "dict[str, str]" = _pb.field(6, "map", map_meta=betterproto2.map_meta("string", "string"))
+    quota_dimensions: "dict[str, str]" = _pb.declare(6, "map", map_meta=betterproto2.map_meta("string", "string"))
     """The dimensions that the limit holds for."""
 
-    quota_value: "int" = _pb.field(7, "int64")
+    quota_value: "int" = _pb.declare(7, "int64")
     """The limit when the call failed."""
 
-    future_quota_value: "int | None" = _pb.field(8, "int64", optional=True)
+    future_quota_value: "int | None" = _pb.declare(8, "int64", optional=True)
     """The limit that is being introduced, if one is."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RequestInfo(_pb.Message, name="google.rpc.RequestInfo", pool=default_message_pool):
     """Which request this was, for a report to the owner of the service."""
 
-    request_id: "str" = _pb.field(1, "string")
+    request_id: "str" = _pb.declare(1, "string")
     """What finds the request in the logs of the service."""
 
-    serving_data: "str" = _pb.field(2, "string")
+    serving_data: "str" = _pb.declare(2, "string")
     """Whatever else helps with that, such as an encrypted stack trace."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ResourceInfo(_pb.Message, name="google.rpc.ResourceInfo", pool=default_message_pool):
     """Which resource was asked for."""
 
-    resource_type: "str" = _pb.field(1, "string")
+    resource_type: "str" = _pb.declare(1, "string")
     """The kind of resource: a name of the service's, or the type URL of a message."""
 
-    resource_name: "str" = _pb.field(2, "string")
+    resource_name: "str" = _pb.declare(2, "string")
     """Its name."""
 
-    owner: "str" = _pb.field(3, "string")
+    owner: "str" = _pb.declare(3, "string")
     """Whose it is, if that is known and may be told."""
 
-    description: "str" = _pb.field(4, "string")
+    description: "str" = _pb.declare(4, "string")
     """What is the matter with it."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RetryInfo(_pb.Message, name="google.rpc.RetryInfo", pool=default_message_pool):
     """When to try again. A client that fails again waits longer, and gives up after some attempts."""
 
-    retry_delay: "datetime.timedelta | None" = _pb.field(
+    retry_delay: "datetime.timedelta | None" = _pb.declare(
         1, "message", unwrap=lambda: google_protobuf.Duration, optional=True
     )
     """How long to wait at least before the same call is made again."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Status(_pb.Message, name="google.rpc.Status", pool=default_message_pool):
     """How a call ended, with details that a program can read. Travels in the trailer grpc-status-details-bin."""
 
-    code: "int" = _pb.field(1, "int32")
+    code: "int" = _pb.declare(1, "int32")
     """The number of the gRPC status; the same as that of grpc-status."""
 
-    message: "str" = _pb.field(2, "string")
+    message: "str" = _pb.declare(2, "string")
     """Text for a developer, in English; the same as grpc-message."""
 
-    details: "list[google_protobuf.Any]" = _pb.field(3, "message", repeated=True)
+    details: "list[google_protobuf.Any]" = _pb.declare(3, "message", repeated=True)
     """Messages of any type that say more: commonly those of error_details.proto."""
 
 

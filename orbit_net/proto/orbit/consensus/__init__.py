@@ -3,7 +3,6 @@
 # sources: orbit/consensus/consensus.proto
 
 import typing
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -22,109 +21,109 @@ __all__ = [
 ]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AppendEntriesRequestProto(
     _pb.Message, name="orbit.consensus.AppendEntriesRequestProto", pool=default_message_pool
 ):
     """The leader hands over entries."""
 
-    term: "int" = _pb.field(1, "uint64")
+    term: "int" = _pb.declare(1, "uint64")
     """The term of the leader."""
 
-    leader_id: "str" = _pb.field(2, "string")
+    leader_id: "str" = _pb.declare(2, "string")
     """The leader, so that others can send clients to it."""
 
-    prev_log_index: "int" = _pb.field(3, "uint64")
+    prev_log_index: "int" = _pb.declare(3, "uint64")
     """The index of the entry just before the new ones; 0 before the first."""
 
-    prev_log_term: "int" = _pb.field(4, "uint64")
+    prev_log_term: "int" = _pb.declare(4, "uint64")
     """The term of that entry; 0 before the first."""
 
-    entries: "list[LogEntryProto]" = _pb.field(5, "message", repeated=True)
+    entries: "list[LogEntryProto]" = _pb.declare(5, "message", repeated=True)
     """The new entries in order; none for a heartbeat."""
 
-    leader_commit: "int" = _pb.field(6, "uint64")
+    leader_commit: "int" = _pb.declare(6, "uint64")
     """Up to which index the leader has committed."""
 
-    context: "int" = _pb.field(100, "uint64")
+    context: "int" = _pb.declare(100, "uint64")
     """A number that the answer repeats."""
 
-    packed_entries: "bytes" = _pb.field(101, "bytes")
+    packed_entries: "bytes" = _pb.declare(101, "bytes")
     """The new entries in a compact form, instead of `entries`."""
 
-    admitted_log: "int" = _pb.field(102, "fixed64")
+    admitted_log: "int" = _pb.declare(102, "fixed64")
     """The log of a newcomer whose word counts from now on; 0 for none."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AppendEntriesResponseProto(
     _pb.Message, name="orbit.consensus.AppendEntriesResponseProto", pool=default_message_pool
 ):
     """The answer to the leader."""
 
-    term: "int" = _pb.field(1, "uint64")
+    term: "int" = _pb.declare(1, "uint64")
     """The term of the answering node; a leader with an older one steps down."""
 
-    success: "bool" = _pb.field(2, "bool")
+    success: "bool" = _pb.declare(2, "bool")
     """True if the log held the entry before the new ones."""
 
-    follower_id: "str" = _pb.field(3, "string")
+    follower_id: "str" = _pb.declare(3, "string")
     """The answering node."""
 
-    last_log_index: "int" = _pb.field(4, "uint64")
+    last_log_index: "int" = _pb.declare(4, "uint64")
     """The index of the last entry in its log."""
 
-    match_index: "int" = _pb.field(100, "uint64")
+    match_index: "int" = _pb.declare(100, "uint64")
     """On success the last index that agrees with the leader's log, else the last that may."""
 
-    match_term: "int" = _pb.field(101, "uint64")
+    match_term: "int" = _pb.declare(101, "uint64")
     """The term of the entry there."""
 
-    rejected_index: "int" = _pb.field(102, "uint64")
+    rejected_index: "int" = _pb.declare(102, "uint64")
     """The prev_log_index that did not fit."""
 
-    context: "int" = _pb.field(103, "uint64")
+    context: "int" = _pb.declare(103, "uint64")
     """The number of the request."""
 
-    hinted: "bool" = _pb.field(104, "bool")
+    hinted: "bool" = _pb.declare(104, "bool")
     """True if the fields above are set: the node keeps a log, and success promises what is in it."""
 
-    log_id: "int" = _pb.field(105, "fixed64")
+    log_id: "int" = _pb.declare(105, "fixed64")
     """The id of the log; a node that has lost its disk comes back with another."""
 
-    newcomer: "bool" = _pb.field(106, "bool")
+    newcomer: "bool" = _pb.declare(106, "bool")
     """True: the log of the node may be younger than the cluster, so that it may have forgotten votes and entries."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LogEntryProto(_pb.Message, name="orbit.consensus.LogEntryProto", pool=default_message_pool):
     """One entry of the log."""
 
-    term: "int" = _pb.field(1, "uint64")
+    term: "int" = _pb.declare(1, "uint64")
     """The term of the leader that made the entry."""
 
-    index: "int" = _pb.field(2, "uint64")
+    index: "int" = _pb.declare(2, "uint64")
     """Its place in the log, from 1."""
 
-    command: "str" = _pb.field(3, "string")
+    command: "str" = _pb.declare(3, "string")
     """The command, as JSON."""
 
-    timestamp: "int" = _pb.field(4, "int64")
+    timestamp: "int" = _pb.declare(4, "int64")
     """When the leader made it, in milliseconds since 1970-01-01 UTC."""
 
-    membership: "bytes" = _pb.field(100, "bytes")
+    membership: "bytes" = _pb.declare(100, "bytes")
     """The members from this entry on, as JSON; empty unless they change."""
 
-    no_op: "bool" = _pb.field(101, "bool")
+    no_op: "bool" = _pb.declare(101, "bool")
     """True for the entry that only begins a term; its command is "HeartBeat"."""
 
-    context: "dict[str, str]" = _pb.field(102, "map", map_meta=betterproto2.map_meta("string", "string"))
+    context: "dict[str, str]" = _pb.declare(102, "map", map_meta=betterproto2.map_meta("string", "string"))
     """What observers of the proposer say to those of the other nodes, such as "traceparent"; it is not stored. At most 16
     entries of 4,096 characters together; more are taken for none, and peers that do not know the field go without.
     """
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", pool=default_message_pool):
     """One message between two nodes.
 
@@ -132,11 +131,11 @@ class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", poo
         - message
     """
 
-    vote_request: "VoteRequestProto | None" = _pb.field(1, "message", optional=True, group="message")
-    vote_response: "VoteResponseProto | None" = _pb.field(2, "message", optional=True, group="message")
-    append_request: "AppendEntriesRequestProto | None" = _pb.field(3, "message", optional=True, group="message")
-    append_response: "AppendEntriesResponseProto | None" = _pb.field(4, "message", optional=True, group="message")
-    timeout_now: "TimeoutNowProto | None" = _pb.field(5, "message", optional=True, group="message")
+    vote_request: "VoteRequestProto | None" = _pb.declare(1, "message", optional=True, group="message")
+    vote_response: "VoteResponseProto | None" = _pb.declare(2, "message", optional=True, group="message")
+    append_request: "AppendEntriesRequestProto | None" = _pb.declare(3, "message", optional=True, group="message")
+    append_response: "AppendEntriesResponseProto | None" = _pb.declare(4, "message", optional=True, group="message")
+    timeout_now: "TimeoutNowProto | None" = _pb.declare(5, "message", optional=True, group="message")
 
     if typing.TYPE_CHECKING:
 
@@ -145,105 +144,105 @@ class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", poo
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SnapshotChunkProto(_pb.Message, name="orbit.consensus.SnapshotChunkProto", pool=default_message_pool):
     """A piece of a snapshot; all but `data` only in the first."""
 
-    term: "int" = _pb.field(1, "uint64")
+    term: "int" = _pb.declare(1, "uint64")
     """The term of the leader."""
 
-    leader_id: "str" = _pb.field(2, "string")
+    leader_id: "str" = _pb.declare(2, "string")
     """The leader."""
 
-    context: "int" = _pb.field(3, "uint64")
+    context: "int" = _pb.declare(3, "uint64")
     """A number that the answer repeats."""
 
-    last_index: "int" = _pb.field(4, "uint64")
+    last_index: "int" = _pb.declare(4, "uint64")
     """The last index that the snapshot covers."""
 
-    last_term: "int" = _pb.field(5, "uint64")
+    last_term: "int" = _pb.declare(5, "uint64")
     """The term of that entry."""
 
-    membership: "bytes" = _pb.field(6, "bytes")
+    membership: "bytes" = _pb.declare(6, "bytes")
     """The members at that place, as JSON."""
 
-    data: "bytes" = _pb.field(7, "bytes")
+    data: "bytes" = _pb.declare(7, "bytes")
     """The next bytes of the state machine."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TimeoutNowProto(_pb.Message, name="orbit.consensus.TimeoutNowProto", pool=default_message_pool):
     """The leader hands over leadership: it asks a node to stand for election at once, and tells the others of it."""
 
-    term: "int" = _pb.field(1, "uint64")
+    term: "int" = _pb.declare(1, "uint64")
     """The term of the leader."""
 
-    leader_id: "str" = _pb.field(2, "string")
+    leader_id: "str" = _pb.declare(2, "string")
     """The leader."""
 
-    successor: "str" = _pb.field(100, "string")
+    successor: "str" = _pb.declare(100, "string")
     """The node that is to stand; empty for the one that gets the message."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class VoteRequestProto(_pb.Message, name="orbit.consensus.VoteRequestProto", pool=default_message_pool):
     """A candidate asks for a vote."""
 
-    term: "int" = _pb.field(1, "uint64")
+    term: "int" = _pb.declare(1, "uint64")
     """The term of the candidate."""
 
-    candidate_id: "str" = _pb.field(2, "string")
+    candidate_id: "str" = _pb.declare(2, "string")
     """The candidate."""
 
-    last_log_index: "int" = _pb.field(3, "uint64")
+    last_log_index: "int" = _pb.declare(3, "uint64")
     """The index of the last entry in the candidate's log; 0 if the log is empty."""
 
-    last_log_term: "int" = _pb.field(4, "uint64")
+    last_log_term: "int" = _pb.declare(4, "uint64")
     """The term of that entry; 0 if the log is empty."""
 
-    pre_vote: "bool" = _pb.field(100, "bool")
+    pre_vote: "bool" = _pb.declare(100, "bool")
     """True to ask only whether the vote would be given; nobody changes its term."""
 
-    transfer: "bool" = _pb.field(101, "bool")
+    transfer: "bool" = _pb.declare(101, "bool")
     """True if the leader itself asked for this election."""
 
-    context: "int" = _pb.field(102, "uint64")
+    context: "int" = _pb.declare(102, "uint64")
     """A number that the answer repeats."""
 
-    keeps_log: "bool" = _pb.field(103, "bool")
+    keeps_log: "bool" = _pb.declare(103, "bool")
     """True: the candidate keeps a log, so that it can lead one."""
 
-    claim: "int" = _pb.field(104, "fixed64")
+    claim: "int" = _pb.declare(104, "fixed64")
     """What somebody unknown gives as the number of the cluster: is it right? 0 for no question."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class VoteResponseProto(_pb.Message, name="orbit.consensus.VoteResponseProto", pool=default_message_pool):
     """The answer to a candidate."""
 
-    term: "int" = _pb.field(1, "uint64")
+    term: "int" = _pb.declare(1, "uint64")
     """The term of the answering node; a candidate with an older one steps down."""
 
-    vote_granted: "bool" = _pb.field(2, "bool")
+    vote_granted: "bool" = _pb.declare(2, "bool")
     """True if the candidate has the vote."""
 
-    voter_id: "str" = _pb.field(3, "string")
+    voter_id: "str" = _pb.declare(3, "string")
     """The answering node."""
 
-    pre_vote: "bool" = _pb.field(100, "bool")
+    pre_vote: "bool" = _pb.declare(100, "bool")
     """True in the answer to a pre-vote."""
 
-    context: "int" = _pb.field(101, "uint64")
+    context: "int" = _pb.declare(101, "uint64")
     """The number of the request."""
 
-    keeps_log: "bool" = _pb.field(102, "bool")
+    keeps_log: "bool" = _pb.declare(102, "bool")
     """True: the node keeps its log and its vote, so that its vote is the only one of the term."""
 
-    newcomer: "bool" = _pb.field(103, "bool")
+    newcomer: "bool" = _pb.declare(103, "bool")
     """True: the log of the node may be younger than the cluster, so that it may have forgotten votes and entries."""
 
-    claim: "int" = _pb.field(104, "fixed64")
+    claim: "int" = _pb.declare(104, "fixed64")
     """The claim of the request if that is the number of the cluster, else 0."""
 
-    has_log: "bool" = _pb.field(105, "bool")
+    has_log: "bool" = _pb.declare(105, "bool")
     """True: the candidate's log is empty and that of the node is not, so the candidate must not found a cluster."""

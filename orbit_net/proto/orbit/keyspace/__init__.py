@@ -2,8 +2,6 @@
 # This file has been @generated
 # sources: orbit/keyspace/keyspace.proto
 
-from dataclasses import dataclass
-
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -11,37 +9,37 @@ from ...message_pool import default_message_pool
 __all__ = ["GrantedLease", "SnapshotPart"]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GrantedLease(_pb.Message, name="orbit.keyspace.GrantedLease", pool=default_message_pool):
     """A lease, without its clock: that is the leader's."""
 
-    id: "int" = _pb.field(1, "int64")
+    id: "int" = _pb.declare(1, "int64")
     """Its number."""
 
-    ttl: "int" = _pb.field(2, "int64")
+    ttl: "int" = _pb.declare(2, "int64")
     """How long it lives without being prolonged, in seconds."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SnapshotPart(_pb.Message, name="orbit.keyspace.SnapshotPart", pool=default_message_pool):
     """A part of a snapshot. Parts follow each other, each with its length before it, in four bytes, the lowest first."""
 
-    revision: "int" = _pb.field(1, "int64")
+    revision: "int" = _pb.declare(1, "int64")
     """The revision of the store. It stands in the first part, as does the next."""
 
-    compacted: "int" = _pb.field(2, "int64")
+    compacted: "int" = _pb.declare(2, "int64")
     """The oldest revision that can be read."""
 
-    leases: "list[GrantedLease]" = _pb.field(3, "message", repeated=True)
+    leases: "list[GrantedLease]" = _pb.declare(3, "message", repeated=True)
     """Leases."""
 
-    keys: "list[mvccpb.KeyValue]" = _pb.field(4, "message", repeated=True)
+    keys: "list[mvccpb.KeyValue]" = _pb.declare(4, "message", repeated=True)
     """Keys as they were at the oldest revision."""
 
-    changes: "list[mvccpb.KeyValue]" = _pb.field(5, "message", repeated=True)
+    changes: "list[mvccpb.KeyValue]" = _pb.declare(5, "message", repeated=True)
     """The versions of keys that were made since, that revision's own included, in order; a deleted key has the version 0."""
 
-    end: "bool" = _pb.field(6, "bool")
+    end: "bool" = _pb.declare(6, "bool")
     """This is the last part; what follows is no more than padding."""
 
 

@@ -3,7 +3,6 @@
 # sources: orbit/node/homes.proto, orbit/node/operator.proto, orbit/node/state.proto
 
 import typing
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -80,488 +79,488 @@ class NodePhase(_pb.Enum):
     """It leaves: nothing new begins on it."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AcceptLossRequest(_pb.Message, name="orbit.node.AcceptLossRequest", pool=default_message_pool):
     """A piece of an operator's acceptance of a loss."""
 
-    node: "str" = _pb.field(1, "string")
+    node: "str" = _pb.declare(1, "string")
     """In the first message: the node that has lost the state, the callee itself or one that is gone."""
 
-    records: "bytes" = _pb.field(2, "bytes")
+    records: "bytes" = _pb.declare(2, "bytes")
     """As in StatePart."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ActorRecord(_pb.Message, name="orbit.node.ActorRecord", pool=default_message_pool):
     """The state and reminders of one durable actor."""
 
-    actor: "str" = _pb.field(1, "string")
+    actor: "str" = _pb.declare(1, "string")
     """The actor's ID."""
 
-    data: "bytes" = _pb.field(2, "bytes")
+    data: "bytes" = _pb.declare(2, "bytes")
     """The stored JSON document."""
 
-    due: "int | None" = _pb.field(3, "int64", optional=True)
+    due: "int | None" = _pb.declare(3, "int64", optional=True)
     """The time of its earliest reminder, in milliseconds since the epoch."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ActorRecords(_pb.Message, name="orbit.node.ActorRecords", pool=default_message_pool):
     """A page of the state store."""
 
-    records: "list[ActorRecord]" = _pb.field(1, "message", repeated=True)
+    records: "list[ActorRecord]" = _pb.declare(1, "message", repeated=True)
     """The records, in the order of their IDs."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ActorReport(_pb.Message, name="orbit.node.ActorReport", pool=default_message_pool):
     """The actors of one type."""
 
-    type: "str" = _pb.field(1, "string")
+    type: "str" = _pb.declare(1, "string")
     """The type."""
 
-    active: "int" = _pb.field(2, "uint64")
+    active: "int" = _pb.declare(2, "uint64")
     """How many live on the node now."""
 
-    invocations: "dict[str, int]" = _pb.field(3, "map", map_meta=betterproto2.map_meta("string", "uint64"))
+    invocations: "dict[str, int]" = _pb.declare(3, "map", map_meta=betterproto2.map_meta("string", "uint64"))
     """Invocations that have ended, by their outcome."""
 
-    slow_turns: "list[str]" = _pb.field(4, "string", repeated=True)
+    slow_turns: "list[str]" = _pb.declare(4, "string", repeated=True)
     """The methods that have been running for longer than `actors.slow_turn`: the ten oldest, as text."""
 
-    schema: "str" = _pb.field(5, "string")
+    schema: "str" = _pb.declare(5, "string")
     """A digest of the schema in which the node saves them; empty if they have no state."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BackupRequest(_pb.Message, name="orbit.node.BackupRequest", pool=default_message_pool):
     """Starts the next step of a backup."""
 
-    actors: "bool" = _pb.field(1, "bool")
+    actors: "bool" = _pb.declare(1, "bool")
     """In the first request: also send the records of durable actors, unless the key space has them. One node is asked."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class CheckSchemaRequest(_pb.Message, name="orbit.node.CheckSchemaRequest", pool=default_message_pool):
     """The schema of a class that is about to be deployed."""
 
-    type: "str" = _pb.field(1, "string")
+    type: "str" = _pb.declare(1, "string")
     """The actor type."""
 
-    json: "str" = _pb.field(2, "string")
+    json: "str" = _pb.declare(2, "string")
     """The schema, like `current` in a schema file."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class CheckSchemaResponse(_pb.Message, name="orbit.node.CheckSchemaResponse", pool=default_message_pool):
     """The messages that a node with the class would give at its start."""
 
-    errors: "list[str]" = _pb.field(1, "string", repeated=True)
+    errors: "list[str]" = _pb.declare(1, "string", repeated=True)
     """Why it would not start; empty if it would."""
 
-    warnings: "list[str]" = _pb.field(2, "string", repeated=True)
+    warnings: "list[str]" = _pb.declare(2, "string", repeated=True)
     """Its warnings."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DrainRequest(_pb.Message, name="orbit.node.DrainRequest", pool=default_message_pool):
     """Has a node leave."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DrainResponse(_pb.Message, name="orbit.node.DrainResponse", pool=default_message_pool):
     """The node has started to shut down."""
 
-    warnings: "list[str]" = _pb.field(1, "string", repeated=True)
+    warnings: "list[str]" = _pb.declare(1, "string", repeated=True)
     """Harm that the shutdown does to the cluster, such as the loss of Raft's quorum."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetHomesRequest(_pb.Message, name="orbit.node.GetHomesRequest", pool=default_message_pool):
     """Requests the homes."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetHomesResponse(_pb.Message, name="orbit.node.GetHomesResponse", pool=default_message_pool):
     """A node's view, and what a tool needs to reach the other nodes."""
 
-    view: "HomesView | None" = _pb.field(1, "message", optional=True)
+    view: "HomesView | None" = _pb.declare(1, "message", optional=True)
     """Its view."""
 
-    addresses: "dict[str, str]" = _pb.field(2, "map", map_meta=betterproto2.map_meta("string", "string"))
+    addresses: "dict[str, str]" = _pb.declare(2, "map", map_meta=betterproto2.map_meta("string", "string"))
     """The address of each node that it knows, itself included, by `namespace:name`."""
 
-    transactional: "bool" = _pb.field(3, "bool")
+    transactional: "bool" = _pb.declare(3, "bool")
     """Whether its program registers actor types for transactions."""
 
-    raft: "bool" = _pb.field(4, "bool")
+    raft: "bool" = _pb.declare(4, "bool")
     """Whether it is a member of Raft."""
 
-    keyspace: "bool" = _pb.field(5, "bool")
+    keyspace: "bool" = _pb.declare(5, "bool")
     """Whether Raft replicates the key space, and not a state machine of the program's own."""
 
-    problem: "str" = _pb.field(6, "string")
+    problem: "str" = _pb.declare(6, "string")
     """Why it rejects transactions; empty if it does not."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetReportRequest(_pb.Message, name="orbit.node.GetReportRequest", pool=default_message_pool):
     """Asks how a node is."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetReportResponse(_pb.Message, name="orbit.node.GetReportResponse", pool=default_message_pool):
     """A node as it sees itself. Counts begin with the node; who wants a rate asks twice."""
 
-    node_id: "str" = _pb.field(1, "string")
+    node_id: "str" = _pb.declare(1, "string")
     """Its name."""
 
-    namespace: "str" = _pb.field(2, "string")
+    namespace: "str" = _pb.declare(2, "string")
     """The namespace of the name."""
 
-    version: "str" = _pb.field(3, "string")
+    version: "str" = _pb.declare(3, "string")
     """The version of orbit_net."""
 
-    address: "str" = _pb.field(4, "string")
+    address: "str" = _pb.declare(4, "string")
     """Where it listens, as `host:port`."""
 
-    uptime: "float" = _pb.field(5, "double")
+    uptime: "float" = _pb.declare(5, "double")
     """Seconds since it began."""
 
-    phase: "NodePhase" = _pb.field(6, "enum", default_factory=lambda: NodePhase(0))
+    phase: "NodePhase" = _pb.declare(6, "enum", default_factory=lambda: NodePhase(0))
     """What it is doing."""
 
-    not_ready: "list[str]" = _pb.field(7, "string", repeated=True)
+    not_ready: "list[str]" = _pb.declare(7, "string", repeated=True)
     """Why it is not ready, a reason each; none when it is."""
 
-    raft: "RaftReport | None" = _pb.field(8, "message", optional=True)
+    raft: "RaftReport | None" = _pb.declare(8, "message", optional=True)
     """Its part in the consensus; absent where there is none."""
 
-    members: "list[MemberReport]" = _pb.field(9, "message", repeated=True)
+    members: "list[MemberReport]" = _pb.declare(9, "message", repeated=True)
     """The nodes that its directory has, itself among them."""
 
-    links: "list[LinkReport]" = _pb.field(10, "message", repeated=True)
+    links: "list[LinkReport]" = _pb.declare(10, "message", repeated=True)
     """Its connections to others."""
 
-    methods: "list[MethodReport]" = _pb.field(11, "message", repeated=True)
+    methods: "list[MethodReport]" = _pb.declare(11, "message", repeated=True)
     """The methods that it was asked for."""
 
-    actors: "list[ActorReport]" = _pb.field(12, "message", repeated=True)
+    actors: "list[ActorReport]" = _pb.declare(12, "message", repeated=True)
     """The actors that live on it, by type."""
 
-    transactions: "TransactionReport | None" = _pb.field(13, "message", optional=True)
+    transactions: "TransactionReport | None" = _pb.declare(13, "message", optional=True)
     """Its part in transactions; absent where it takes none."""
 
-    degraded: "list[str]" = _pb.field(20, "string", repeated=True)
+    degraded: "list[str]" = _pb.declare(20, "string", repeated=True)
     """Why transactional state or the state store is unavailable although the node may be ready, a reason each."""
 
-    warnings: "list[str]" = _pb.field(21, "string", repeated=True)
+    warnings: "list[str]" = _pb.declare(21, "string", repeated=True)
     """Problems that need an operator but do not affect the node, such as stored actors of a type that no node hosts."""
 
-    store: "StoreReport | None" = _pb.field(22, "message", optional=True)
+    store: "StoreReport | None" = _pb.declare(22, "message", optional=True)
     """The state store of its durable actors; absent if it hosts none."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetStateRequest(_pb.Message, name="orbit.node.GetStateRequest", pool=default_message_pool):
     """Selects an actor."""
 
-    id: "str" = _pb.field(1, "string")
+    id: "str" = _pb.declare(1, "string")
     """The actor's ID in the store."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetStateResponse(_pb.Message, name="orbit.node.GetStateResponse", pool=default_message_pool):
     """An actor's record."""
 
-    version: "int" = _pb.field(1, "int64")
+    version: "int" = _pb.declare(1, "int64")
     """The record's version."""
 
-    json: "str" = _pb.field(2, "string")
+    json: "str" = _pb.declare(2, "string")
     """A JSON object with `schema`, `state`, `reminders` and `problems`. Times are milliseconds since the epoch."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HandOverRequest(_pb.Message, name="orbit.node.HandOverRequest", pool=default_message_pool):
     """Requests that a node moves its shards."""
 
-    to: "str" = _pb.field(1, "string")
+    to: "str" = _pb.declare(1, "string")
     """The receiving node, as `namespace:name`. An interrupted move continues to its original receiver."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HomesView(_pb.Message, name="orbit.node.HomesView", pool=default_message_pool):
     """The homes of all shards according to one node."""
 
-    node: "str" = _pb.field(1, "string")
+    node: "str" = _pb.declare(1, "string")
     """The node, as `namespace:name`."""
 
-    origin: "str" = _pb.field(2, "string")
+    origin: "str" = _pb.declare(2, "string")
     """Identifies the restore that created the cluster; empty for a cluster that was never restored."""
 
-    homes: "list[ShardHome]" = _pb.field(3, "message", repeated=True)
+    homes: "list[ShardHome]" = _pb.declare(3, "message", repeated=True)
     """All shards."""
 
-    recorded: "bool" = _pb.field(4, "bool")
+    recorded: "bool" = _pb.declare(4, "bool")
     """Whether this is the cluster's record. Otherwise it is a proposal that follows from the node's `[peers]`."""
 
-    fresh: "bool" = _pb.field(5, "bool")
+    fresh: "bool" = _pb.declare(5, "bool")
     """Of a proposal: the node started with an empty data folder."""
 
-    used: "bool" = _pb.field(6, "bool")
+    used: "bool" = _pb.declare(6, "bool")
     """Of a proposal: the node has states on disk."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LatencyReport(_pb.Message, name="orbit.node.LatencyReport", pool=default_message_pool):
     """A histogram."""
 
-    bounds: "list[float]" = _pb.field(1, "double", repeated=True)
+    bounds: "list[float]" = _pb.declare(1, "double", repeated=True)
     """The upper bounds in seconds, ascending; the last count has none."""
 
-    counts: "list[int]" = _pb.field(2, "uint64", repeated=True)
+    counts: "list[int]" = _pb.declare(2, "uint64", repeated=True)
     """How many were within each bound and above the one before."""
 
-    sum: "float" = _pb.field(3, "double")
+    sum: "float" = _pb.declare(3, "double")
     """The seconds of all together."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class LinkReport(_pb.Message, name="orbit.node.LinkReport", pool=default_message_pool):
     """What goes to one endpoint."""
 
-    target: "str" = _pb.field(1, "string")
+    target: "str" = _pb.declare(1, "string")
     """Where it goes."""
 
-    state: "str" = _pb.field(2, "string")
+    state: "str" = _pb.declare(2, "string")
     """`idle`, `connecting`, `ready`, `transient failure` or `shutdown`."""
 
-    breaker: "str" = _pb.field(3, "string")
+    breaker: "str" = _pb.declare(3, "string")
     """`closed`, `open` or `half-open`; empty where there is no circuit breaker."""
 
-    calls: "int" = _pb.field(4, "uint64")
+    calls: "int" = _pb.declare(4, "uint64")
     """Calls that have ended."""
 
-    errors: "int" = _pb.field(5, "uint64")
+    errors: "int" = _pb.declare(5, "uint64")
     """Those of them that have failed."""
 
-    latency: "LatencyReport | None" = _pb.field(6, "message", optional=True)
+    latency: "LatencyReport | None" = _pb.declare(6, "message", optional=True)
     """How long they took."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListActorsRequest(_pb.Message, name="orbit.node.ListActorsRequest", pool=default_message_pool):
     """Selects a page of actors."""
 
-    type: "str" = _pb.field(1, "string")
+    type: "str" = _pb.declare(1, "string")
     """The actor type; empty for all types."""
 
-    prefix: "str" = _pb.field(2, "string")
+    prefix: "str" = _pb.declare(2, "string")
     """Unless it is empty, only string keys that start with it. It needs `type`."""
 
-    page_size: "int" = _pb.field(3, "uint32")
+    page_size: "int" = _pb.declare(3, "uint32")
     """The maximum number of actors. 0, or anything above 1,000, means 1,000."""
 
-    page_token: "str" = _pb.field(4, "string")
+    page_token: "str" = _pb.declare(4, "string")
     """Empty, or the `next_page_token` of the previous page, or the ID after which to continue."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListActorsResponse(_pb.Message, name="orbit.node.ListActorsResponse", pool=default_message_pool):
     """A page of actors. It may be short or empty although more follow."""
 
-    actors: "list[ListedActor]" = _pb.field(1, "message", repeated=True)
+    actors: "list[ListedActor]" = _pb.declare(1, "message", repeated=True)
     """The actors."""
 
-    next_page_token: "str" = _pb.field(2, "string")
+    next_page_token: "str" = _pb.declare(2, "string")
     """Empty after the last page."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListTransactionsRequest(_pb.Message, name="orbit.node.ListTransactionsRequest", pool=default_message_pool):
     """Asks for the transactions of a node."""
 
-    in_doubt: "bool" = _pb.field(1, "bool")
+    in_doubt: "bool" = _pb.declare(1, "bool")
     """Only those whose decision its actors wait for."""
 
-    limit: "int" = _pb.field(2, "uint32")
+    limit: "int" = _pb.declare(2, "uint32")
     """At most so many; 0 for 1,000."""
 
-    id_prefix: "str" = _pb.field(3, "string")
+    id_prefix: "str" = _pb.declare(3, "string")
     """Only those whose id starts with this text."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListTransactionsResponse(_pb.Message, name="orbit.node.ListTransactionsResponse", pool=default_message_pool):
     """The transactions of a node."""
 
-    transactions: "list[OpenTransactionReport]" = _pb.field(1, "message", repeated=True)
+    transactions: "list[OpenTransactionReport]" = _pb.declare(1, "message", repeated=True)
     """The oldest first."""
 
-    more: "bool" = _pb.field(2, "bool")
+    more: "bool" = _pb.declare(2, "bool")
     """Whether there are more."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListedActor(_pb.Message, name="orbit.node.ListedActor", pool=default_message_pool):
     """The summary of an actor's record."""
 
-    id: "str" = _pb.field(1, "string")
+    id: "str" = _pb.declare(1, "string")
     """The actor's ID in the store, such as `Wallet/ann` or `Wallet/#5`."""
 
-    version: "int" = _pb.field(2, "int64")
+    version: "int" = _pb.declare(2, "int64")
     """The record's version, which grows with each write."""
 
-    size: "int" = _pb.field(3, "uint32")
+    size: "int" = _pb.declare(3, "uint32")
     """The record's size in bytes."""
 
-    due: "int | None" = _pb.field(4, "int64", optional=True)
+    due: "int | None" = _pb.declare(4, "int64", optional=True)
     """The time of the earliest reminder, in milliseconds since the epoch."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MemberReport(_pb.Message, name="orbit.node.MemberReport", pool=default_message_pool):
     """A node in the directory."""
 
-    node_id: "str" = _pb.field(1, "string")
+    node_id: "str" = _pb.declare(1, "string")
     """Its name."""
 
-    address: "str" = _pb.field(2, "string")
+    address: "str" = _pb.declare(2, "string")
     """Where it listens, as `host:port`."""
 
-    status: "str" = _pb.field(3, "string")
+    status: "str" = _pb.declare(3, "string")
     """`ACTIVE`, `DRAINING` or `STOPPED`."""
 
-    actor_types: "list[str]" = _pb.field(4, "string", repeated=True)
+    actor_types: "list[str]" = _pb.declare(4, "string", repeated=True)
     """The types of actors that it hosts."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MethodReport(_pb.Message, name="orbit.node.MethodReport", pool=default_message_pool):
     """What one method was asked for."""
 
-    method: "str" = _pb.field(1, "string")
+    method: "str" = _pb.declare(1, "string")
     """`/package.Service/Method`."""
 
-    calls: "dict[str, int]" = _pb.field(2, "map", map_meta=betterproto2.map_meta("string", "uint64"))
+    calls: "dict[str, int]" = _pb.declare(2, "map", map_meta=betterproto2.map_meta("string", "uint64"))
     """Calls that have ended, by the name of their status."""
 
-    latency: "LatencyReport | None" = _pb.field(3, "message", optional=True)
+    latency: "LatencyReport | None" = _pb.declare(3, "message", optional=True)
     """How long they took."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MigrateStateRequest(_pb.Message, name="orbit.node.MigrateStateRequest", pool=default_message_pool):
     """Selects the next actors of a migration."""
 
-    type: "str" = _pb.field(1, "string")
+    type: "str" = _pb.declare(1, "string")
     """The actor type, which the node must host."""
 
-    page_token: "str" = _pb.field(2, "string")
+    page_token: "str" = _pb.declare(2, "string")
     """Empty, or the `next_page_token` of the previous response."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MigrateStateResponse(_pb.Message, name="orbit.node.MigrateStateResponse", pool=default_message_pool):
     """The outcome for a page of actors."""
 
-    checked: "int" = _pb.field(1, "uint32")
+    checked: "int" = _pb.declare(1, "uint32")
     """The actors that were read."""
 
-    migrated: "int" = _pb.field(2, "uint32")
+    migrated: "int" = _pb.declare(2, "uint32")
     """Those that were rewritten."""
 
-    failures: "list[str]" = _pb.field(3, "string", repeated=True)
+    failures: "list[str]" = _pb.declare(3, "string", repeated=True)
     """A message for each that could not be."""
 
-    next_page_token: "str" = _pb.field(4, "string")
+    next_page_token: "str" = _pb.declare(4, "string")
     """Empty after the last page."""
 
-    earlier_schemas: "int" = _pb.field(5, "uint32")
+    earlier_schemas: "int" = _pb.declare(5, "uint32")
     """After the last page, the number of other schemas that the store still records."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class NewState(_pb.Message, name="orbit.node.NewState", pool=default_message_pool):
     """The state that replaces an actor's."""
 
-    json: "str" = _pb.field(1, "string")
+    json: "str" = _pb.declare(1, "string")
     """The state, in the form of `GetStateResponse.json`."""
 
-    schema: "int" = _pb.field(2, "uint32")
+    schema: "int" = _pb.declare(2, "uint32")
     """Its schema version; 0 for that of the actor's class."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class OpenTransactionReport(_pb.Message, name="orbit.node.OpenTransactionReport", pool=default_message_pool):
     """A transaction that has not ended on a node."""
 
-    transaction_id: "str" = _pb.field(1, "string")
+    transaction_id: "str" = _pb.declare(1, "string")
     """Its id, as `orbit-net tx` takes it."""
 
-    coordinator: "str" = _pb.field(2, "string")
+    coordinator: "str" = _pb.declare(2, "string")
     """The node that coordinates it."""
 
-    role: "str" = _pb.field(3, "string")
+    role: "str" = _pb.declare(3, "string")
     """`coordinator` or `participant`: the part of the node that tells."""
 
-    phase: "str" = _pb.field(4, "string")
+    phase: "str" = _pb.declare(4, "string")
     """How far it has come."""
 
-    age: "float" = _pb.field(5, "double")
+    age: "float" = _pb.declare(5, "double")
     """Seconds since it began there."""
 
-    actors: "list[str]" = _pb.field(6, "string", repeated=True)
+    actors: "list[str]" = _pb.declare(6, "string", repeated=True)
     """The actors that take part, as `Type/key`; of a participant those that live there."""
 
-    created_at: "int" = _pb.field(7, "int64")
+    created_at: "int" = _pb.declare(7, "int64")
     """When its coordinator began it, in milliseconds since 1970; part of its ID in GetTransactionStatus."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RaftMemberReport(_pb.Message, name="orbit.node.RaftMemberReport", pool=default_message_pool):
     """One member of the consensus, as another one sees it."""
 
-    node_id: "str" = _pb.field(1, "string")
+    node_id: "str" = _pb.declare(1, "string")
     """Its name."""
 
-    votes: "bool" = _pb.field(2, "bool")
+    votes: "bool" = _pb.declare(2, "bool")
     """Whether it votes."""
 
-    match_index: "int" = _pb.field(3, "uint64")
+    match_index: "int" = _pb.declare(3, "uint64")
     """The last entry that it is known to have; 0 unless the leader tells."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RaftReport(_pb.Message, name="orbit.node.RaftReport", pool=default_message_pool):
     """The part of a node in the consensus."""
 
-    role: "str" = _pb.field(1, "string")
+    role: "str" = _pb.declare(1, "string")
     """`leader`, `follower`, `candidate` or `learner`."""
 
-    term: "int" = _pb.field(2, "uint64")
+    term: "int" = _pb.declare(2, "uint64")
     """The term."""
 
-    leader: "str" = _pb.field(3, "string")
+    leader: "str" = _pb.declare(3, "string")
     """The leader of the term; empty while the node knows of none."""
 
-    last_index: "int" = _pb.field(4, "uint64")
+    last_index: "int" = _pb.declare(4, "uint64")
     """The index of the last entry of its log."""
 
-    commit_index: "int" = _pb.field(5, "uint64")
+    commit_index: "int" = _pb.declare(5, "uint64")
     """The last entry that is committed, as far as it knows."""
 
-    applied_index: "int" = _pb.field(6, "uint64")
+    applied_index: "int" = _pb.declare(6, "uint64")
     """The last entry that its state machine has applied."""
 
-    members: "list[RaftMemberReport]" = _pb.field(7, "message", repeated=True)
+    members: "list[RaftMemberReport]" = _pb.declare(7, "message", repeated=True)
     """The members, and, of a leader, how far each has followed."""
 
-    catching_up: "bool" = _pb.field(8, "bool")
+    catching_up: "bool" = _pb.declare(8, "bool")
     """Whether the node has yet to catch up with the leader. Releases up to 0.3.0 do not set it."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RepairStateRequest(_pb.Message, name="orbit.node.RepairStateRequest", pool=default_message_pool):
     """One change of an actor's record.
 
@@ -569,19 +568,19 @@ class RepairStateRequest(_pb.Message, name="orbit.node.RepairStateRequest", pool
         - change: The change.
     """
 
-    id: "str" = _pb.field(1, "string")
+    id: "str" = _pb.declare(1, "string")
     """The actor's ID in the store."""
 
-    if_version: "int | None" = _pb.field(2, "int64", optional=True)
+    if_version: "int | None" = _pb.declare(2, "int64", optional=True)
     """The version that the record must have; 0 if there must be none."""
 
-    put: "NewState | None" = _pb.field(3, "message", optional=True, group="change")
+    put: "NewState | None" = _pb.declare(3, "message", optional=True, group="change")
     """Replaces the state, and keeps the reminders."""
 
-    delete: "bool | None" = _pb.field(4, "bool", optional=True, group="change")
+    delete: "bool | None" = _pb.declare(4, "bool", optional=True, group="change")
     """Deletes the state and the reminders."""
 
-    cancel_reminder: "str | None" = _pb.field(5, "string", optional=True, group="change")
+    cancel_reminder: "str | None" = _pb.declare(5, "string", optional=True, group="change")
     """Cancels the reminder of this name."""
 
     if typing.TYPE_CHECKING:
@@ -591,125 +590,125 @@ class RepairStateRequest(_pb.Message, name="orbit.node.RepairStateRequest", pool
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class RepairStateResponse(_pb.Message, name="orbit.node.RepairStateResponse", pool=default_message_pool):
     """The outcome of a repair."""
 
-    version: "int" = _pb.field(1, "int64")
+    version: "int" = _pb.declare(1, "int64")
     """The record's new version."""
 
-    discarded: "list[str]" = _pb.field(2, "string", repeated=True)
+    discarded: "list[str]" = _pb.declare(2, "string", repeated=True)
     """The parts of the old record that should have been kept, but were unreadable."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ResolveTransactionRequest(_pb.Message, name="orbit.node.ResolveTransactionRequest", pool=default_message_pool):
     """Ends a transaction in doubt."""
 
-    transaction_id: "str" = _pb.field(1, "string")
+    transaction_id: "str" = _pb.declare(1, "string")
     """Its id."""
 
-    commit: "bool" = _pb.field(2, "bool")
+    commit: "bool" = _pb.declare(2, "bool")
     """True to commit, false to abort."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ResolveTransactionResponse(_pb.Message, name="orbit.node.ResolveTransactionResponse", pool=default_message_pool):
     """What became of it. A transaction of which the coordinator knows better is refused with FAILED_PRECONDITION, and that."""
 
-    actors: "list[str]" = _pb.field(1, "string", repeated=True)
+    actors: "list[str]" = _pb.declare(1, "string", repeated=True)
     """The actors whose part was ended, as `Type/key`."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ShardHome(_pb.Message, name="orbit.node.ShardHome", pool=default_message_pool):
     """Where one shard is stored."""
 
-    shard: "str" = _pb.field(1, "string")
+    shard: "str" = _pb.declare(1, "string")
     """The shard, named `namespace:name` after the founding node that had it first."""
 
-    node: "str" = _pb.field(2, "string")
+    node: "str" = _pb.declare(2, "string")
     """The node that stores it, as `namespace:name`."""
 
-    log_id: "int" = _pb.field(3, "fixed64")
+    log_id: "int" = _pb.declare(3, "fixed64")
     """The ID of that node's vote log; 0 if unknown, 1 for a log in memory."""
 
-    version: "int" = _pb.field(4, "uint64")
+    version: "int" = _pb.declare(4, "uint64")
     """Incremented by each change."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SnapshotHead(_pb.Message, name="orbit.node.SnapshotHead", pool=default_message_pool):
     """Describes a snapshot of Raft's state machine."""
 
-    index: "int" = _pb.field(1, "uint64")
+    index: "int" = _pb.declare(1, "uint64")
     """The last log entry that it includes."""
 
-    term: "int" = _pb.field(2, "uint64")
+    term: "int" = _pb.declare(2, "uint64")
     """The term in which it was taken."""
 
-    keyspace: "bool" = _pb.field(3, "bool")
+    keyspace: "bool" = _pb.declare(3, "bool")
     """Whether the state machine is the key space."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class StatePart(_pb.Message, name="orbit.node.StatePart", pool=default_message_pool):
     """A piece of a node's durable state. A backup file is a sequence of these."""
 
-    view: "HomesView | None" = _pb.field(1, "message", optional=True)
+    view: "HomesView | None" = _pb.declare(1, "message", optional=True)
     """Starts the transactional state of the view's node."""
 
-    records: "bytes" = _pb.field(2, "bytes")
+    records: "bytes" = _pb.declare(2, "bytes")
     """Continues it: records of a vote log, one per line, cut at any byte."""
 
-    raft: "SnapshotHead | None" = _pb.field(3, "message", optional=True)
+    raft: "SnapshotHead | None" = _pb.declare(3, "message", optional=True)
     """Starts the snapshot of Raft's state machine."""
 
-    snapshot: "bytes" = _pb.field(4, "bytes")
+    snapshot: "bytes" = _pb.declare(4, "bytes")
     """Continues it."""
 
-    actors: "ActorRecords | None" = _pb.field(5, "message", optional=True)
+    actors: "ActorRecords | None" = _pb.declare(5, "message", optional=True)
     """Records of the state store. An empty store sends one empty page."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class StoreReport(_pb.Message, name="orbit.node.StoreReport", pool=default_message_pool):
     """The state store of a node. Nodes compare these with each other."""
 
-    name: "str" = _pb.field(1, "string")
+    name: "str" = _pb.declare(1, "string")
     """The store that the configuration selects, without credentials."""
 
-    identity: "str" = _pb.field(2, "string")
+    identity: "str" = _pb.declare(2, "string")
     """The identity of the store that the node uses or expects; empty while it knows none."""
 
-    recorded: "bool" = _pb.field(3, "bool")
+    recorded: "bool" = _pb.declare(3, "bool")
     """Whether the node has recorded this identity, as opposed to having only found it in the store."""
 
-    serving: "bool" = _pb.field(4, "bool")
+    serving: "bool" = _pb.declare(4, "bool")
     """Whether the node has accepted the store for its durable actors. An outage does not change this."""
 
-    health: "str" = _pb.field(5, "string")
+    health: "str" = _pb.declare(5, "string")
     """`unchecked`, `ok`, `unavailable`, `unwritable` or `wrong_store`."""
 
-    withdrawn_types: "list[str]" = _pb.field(6, "string", repeated=True)
+    withdrawn_types: "list[str]" = _pb.declare(6, "string", repeated=True)
     """The durable actor types that the node leaves to its peers, because of its store."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionReport(_pb.Message, name="orbit.node.TransactionReport", pool=default_message_pool):
     """The part of a node in transactions."""
 
-    coordinated: "int" = _pb.field(1, "uint64")
+    coordinated: "int" = _pb.declare(1, "uint64")
     """Those that it coordinates and that have not ended."""
 
-    committed: "int" = _pb.field(2, "uint64")
+    committed: "int" = _pb.declare(2, "uint64")
     """Those that it has coordinated and that were committed."""
 
-    aborted: "int" = _pb.field(3, "uint64")
+    aborted: "int" = _pb.declare(3, "uint64")
     """Those that it has coordinated and that were aborted."""
 
-    in_doubt: "int" = _pb.field(4, "uint64")
+    in_doubt: "int" = _pb.declare(4, "uint64")
     """Those in which its actors have said yes, and wait for the decision."""
 
-    oldest_in_doubt: "float" = _pb.field(5, "double")
+    oldest_in_doubt: "float" = _pb.declare(5, "double")
     """How long the oldest of these waits, in seconds."""

@@ -4,7 +4,6 @@
 
 import datetime
 import typing
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -87,186 +86,186 @@ class NodeStatusProto(_pb.Enum):
     """It does no work any more."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ActorWaitProto(_pb.Message, name="orbit.shared.ActorWaitProto", pool=default_message_pool):
     """An edge of the wait-for graph: a method of one actor waits for an invocation of another."""
 
-    caller: "AddressableReferenceProto | None" = _pb.field(1, "message", optional=True)
+    caller: "AddressableReferenceProto | None" = _pb.declare(1, "message", optional=True)
     """The waiting actor."""
 
-    callee: "AddressableReferenceProto | None" = _pb.field(2, "message", optional=True)
+    callee: "AddressableReferenceProto | None" = _pb.declare(2, "message", optional=True)
     """The invoked actor."""
 
-    queued: "bool" = _pb.field(3, "bool")
+    queued: "bool" = _pb.declare(3, "bool")
     """False: reported by the caller's node. True: reported by the callee's node, where the invocation has not started."""
 
-    age: "float" = _pb.field(4, "double")
+    age: "float" = _pb.declare(4, "double")
     """Seconds since the caller sent the invocation; 0 if `queued`."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AddressableLeaseProto(_pb.Message, name="orbit.shared.AddressableLeaseProto", pool=default_message_pool):
     """The right of one node to host one actor for a limited time."""
 
-    reference: "AddressableReferenceProto | None" = _pb.field(1, "message", optional=True)
+    reference: "AddressableReferenceProto | None" = _pb.declare(1, "message", optional=True)
     """The actor that is leased."""
 
-    node_id: "NodeIdProto | None" = _pb.field(2, "message", optional=True)
+    node_id: "NodeIdProto | None" = _pb.declare(2, "message", optional=True)
     """The node that holds the lease."""
 
-    expires_at: "datetime.datetime | None" = _pb.field(
+    expires_at: "datetime.datetime | None" = _pb.declare(
         3, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
     """From this moment on, the lease is void and another node may take the actor."""
 
-    renew_at: "datetime.datetime | None" = _pb.field(
+    renew_at: "datetime.datetime | None" = _pb.declare(
         4, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
     """From this moment on, the holder should ask for a new lease."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AddressableReferenceProto(_pb.Message, name="orbit.shared.AddressableReferenceProto", pool=default_message_pool):
     """The name of one actor: its type and its key."""
 
-    addressable_type: "str" = _pb.field(1, "string")
+    addressable_type: "str" = _pb.declare(1, "string")
     """The type of the actor, as its nodes announce it."""
 
-    key: "KeyProto | None" = _pb.field(2, "message", optional=True)
+    key: "KeyProto | None" = _pb.declare(2, "message", optional=True)
     """Which actor of that type."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ConnectionInfoRequestProto(
     _pb.Message, name="orbit.shared.ConnectionInfoRequestProto", pool=default_message_pool
 ):
     """Asks a node who it is."""
 
-    source: "NodeIdProto | None" = _pb.field(100, "message", optional=True)
+    source: "NodeIdProto | None" = _pb.declare(100, "message", optional=True)
     """The requesting node; absent for a client. This and the following fields are for GetConnectionInfo only."""
 
-    activating: "list[AddressableReferenceProto]" = _pb.field(101, "message", repeated=True)
+    activating: "list[AddressableReferenceProto]" = _pb.declare(101, "message", repeated=True)
     """Actors that the requesting node is about to activate under a static directory."""
 
-    waits: "bool" = _pb.field(102, "bool")
+    waits: "bool" = _pb.declare(102, "bool")
     """Whether the response should contain the node's wait-for edges."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ConnectionInfoResponseProto(
     _pb.Message, name="orbit.shared.ConnectionInfoResponseProto", pool=default_message_pool
 ):
     """Says who a node is."""
 
-    node_id: "NodeIdProto | None" = _pb.field(1, "message", optional=True)
+    node_id: "NodeIdProto | None" = _pb.declare(1, "message", optional=True)
     """The identity of the answering node."""
 
-    status: "NodeStatusProto" = _pb.field(100, "enum", default_factory=lambda: NodeStatusProto(0))
+    status: "NodeStatusProto" = _pb.declare(100, "enum", default_factory=lambda: NodeStatusProto(0))
     """Whether the node takes work; ACTIVE as well where it does not say."""
 
-    hosted: "list[int]" = _pb.field(101, "uint32", repeated=True)
+    hosted: "list[int]" = _pb.declare(101, "uint32", repeated=True)
     """Indexes into the request's `activating` of the actors that this node hosts: their invocations are forwarded to it."""
 
-    stands_in: "bool" = _pb.field(102, "bool")
+    stands_in: "bool" = _pb.declare(102, "bool")
     """Whether this node hosts any actor in place of another node."""
 
-    waits: "list[ActorWaitProto]" = _pb.field(103, "message", repeated=True)
+    waits: "list[ActorWaitProto]" = _pb.declare(103, "message", repeated=True)
     """The wait-for edges of this node's actors, for deadlock detection."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ErrorProto(_pb.Message, name="orbit.shared.ErrorProto", pool=default_message_pool):
     """Why a message could not be handled."""
 
-    description: "str" = _pb.field(1, "string")
+    description: "str" = _pb.declare(1, "string")
     """What went wrong, for a person to read."""
 
-    status: "int" = _pb.field(100, "int32")
+    status: "int" = _pb.declare(100, "int32")
     """The status of gRPC that says the same: 8 (RESOURCE_EXHAUSTED) when there was no room; 0 where there is none."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthCheckRequest(_pb.Message, name="orbit.shared.HealthCheckRequest", pool=default_message_pool):
     """Names the service that is asked about."""
 
-    service: "str" = _pb.field(1, "string")
+    service: "str" = _pb.declare(1, "string")
     """The full name of a service; empty means the node as a whole."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthCheckResponse(_pb.Message, name="orbit.shared.HealthCheckResponse", pool=default_message_pool):
     """The state of a service."""
 
-    status: "HealthCheckResponseServingStatus" = _pb.field(
+    status: "HealthCheckResponseServingStatus" = _pb.declare(
         1, "enum", default_factory=lambda: HealthCheckResponseServingStatus(0)
     )
     """The state now."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class InvocationRequestProto(_pb.Message, name="orbit.shared.InvocationRequestProto", pool=default_message_pool):
     """Asks an actor to run a method."""
 
-    reference: "AddressableReferenceProto | None" = _pb.field(1, "message", optional=True)
+    reference: "AddressableReferenceProto | None" = _pb.declare(1, "message", optional=True)
     """The actor that is meant."""
 
-    method: "str" = _pb.field(2, "string")
+    method: "str" = _pb.declare(2, "string")
     """The name of the method."""
 
-    arguments: "str" = _pb.field(3, "string")
+    arguments: "str" = _pb.declare(3, "string")
     """The arguments of the method, as JSON."""
 
-    reason: "InvocationReasonProto" = _pb.field(4, "enum", default_factory=lambda: InvocationReasonProto(0))
+    reason: "InvocationReasonProto" = _pb.declare(4, "enum", default_factory=lambda: InvocationReasonProto(0))
     """Why this request comes."""
 
-    callers: "list[AddressableReferenceProto]" = _pb.field(100, "message", repeated=True)
+    callers: "list[AddressableReferenceProto]" = _pb.declare(100, "message", repeated=True)
     """The actors whose methods wait for this invocation, in any order: it must not come back to one of them. At most 64;
     peers that do not know the field leave the chain to its timeout.
     """
 
-    declined: "list[NodeIdProto]" = _pb.field(101, "message", repeated=True)
+    declined: "list[NodeIdProto]" = _pb.declare(101, "message", repeated=True)
     """The nodes that have sent it on because they take no more actors. At most 64; peers that do not know the field look for
     the actor by themselves.
     """
 
-    context: "dict[str, str]" = _pb.field(102, "map", map_meta=betterproto2.map_meta("string", "string"))
+    context: "dict[str, str]" = _pb.declare(102, "map", map_meta=betterproto2.map_meta("string", "string"))
     """What observers of the caller say to those of the actor, such as "traceparent". At most 16 entries of 4,096 characters
     together; more are taken for none, and peers that do not know the field go without.
     """
 
-    durable: "str" = _pb.field(103, "string")
+    durable: "str" = _pb.declare(103, "string")
     """For durable actors: the call's retry slot, idempotency key and transaction, as a JSON array. Peers that do not know the
     field host no durable actors.
     """
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class InvocationResponseErrorProto(
     _pb.Message, name="orbit.shared.InvocationResponseErrorProto", pool=default_message_pool
 ):
     """How a method failed."""
 
-    description: "str" = _pb.field(1, "string")
+    description: "str" = _pb.declare(1, "string")
     """What went wrong, for a person to read."""
 
-    platform: "str" = _pb.field(2, "string")
+    platform: "str" = _pb.declare(2, "string")
     """What only the failing side's language can read, such as a traceback; may be empty."""
 
-    classes: "str" = _pb.field(100, "string")
+    classes: "str" = _pb.declare(100, "string")
     """The application's exception class and its base classes, as "module:name" separated by spaces. A receiver only compares
     them with the classes that it already has.
     """
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class InvocationResponseProto(_pb.Message, name="orbit.shared.InvocationResponseProto", pool=default_message_pool):
     """The value that a method returned."""
 
-    value: "str" = _pb.field(1, "string")
+    value: "str" = _pb.declare(1, "string")
     """The value, as JSON."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class KeyProto(_pb.Message, name="orbit.shared.KeyProto", pool=default_message_pool):
     """The key of an actor among the actors of its type.
 
@@ -274,16 +273,16 @@ class KeyProto(_pb.Message, name="orbit.shared.KeyProto", pool=default_message_p
         - key: Exactly one form is set; none set is not a valid key.
     """
 
-    string_key: "str | None" = _pb.field(1, "string", optional=True, group="key")
+    string_key: "str | None" = _pb.declare(1, "string", optional=True, group="key")
     """A key that is text."""
 
-    int32_key: "int | None" = _pb.field(2, "int32", optional=True, group="key")
+    int32_key: "int | None" = _pb.declare(2, "int32", optional=True, group="key")
     """A key that is a 32-bit number."""
 
-    int64_key: "int | None" = _pb.field(3, "int64", optional=True, group="key")
+    int64_key: "int | None" = _pb.declare(3, "int64", optional=True, group="key")
     """A key that is a 64-bit number."""
 
-    no_key: "NoKeyProto | None" = _pb.field(4, "message", optional=True, group="key")
+    no_key: "NoKeyProto | None" = _pb.declare(4, "message", optional=True, group="key")
     """The key of a type that has a single actor."""
 
     if typing.TYPE_CHECKING:
@@ -293,7 +292,7 @@ class KeyProto(_pb.Message, name="orbit.shared.KeyProto", pool=default_message_p
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", pool=default_message_pool):
     """What a message says.
 
@@ -301,22 +300,22 @@ class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", 
         - content: Exactly one kind is set.
     """
 
-    error: "ErrorProto | None" = _pb.field(1, "message", optional=True, group="content")
+    error: "ErrorProto | None" = _pb.declare(1, "message", optional=True, group="content")
     """The message could not be handled; nothing reached an actor."""
 
-    info_request: "ConnectionInfoRequestProto | None" = _pb.field(2, "message", optional=True, group="content")
+    info_request: "ConnectionInfoRequestProto | None" = _pb.declare(2, "message", optional=True, group="content")
     """Asks a node who it is."""
 
-    info_response: "ConnectionInfoResponseProto | None" = _pb.field(3, "message", optional=True, group="content")
+    info_response: "ConnectionInfoResponseProto | None" = _pb.declare(3, "message", optional=True, group="content")
     """Says who the node is."""
 
-    invocation_request: "InvocationRequestProto | None" = _pb.field(4, "message", optional=True, group="content")
+    invocation_request: "InvocationRequestProto | None" = _pb.declare(4, "message", optional=True, group="content")
     """Asks an actor to run a method."""
 
-    invocation_response: "InvocationResponseProto | None" = _pb.field(5, "message", optional=True, group="content")
+    invocation_response: "InvocationResponseProto | None" = _pb.declare(5, "message", optional=True, group="content")
     """The value that the method returned."""
 
-    invocation_response_error: "InvocationResponseErrorProto | None" = _pb.field(
+    invocation_response_error: "InvocationResponseErrorProto | None" = _pb.declare(
         6, "message", optional=True, group="content"
     )
     """The method failed."""
@@ -333,45 +332,45 @@ class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", 
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MessageProto(_pb.Message, name="orbit.shared.MessageProto", pool=default_message_pool):
     """One message of the actor stream: a question or an answer, with its way through the cluster."""
 
-    message_id: "int" = _pb.field(1, "int64")
+    message_id: "int" = _pb.declare(1, "int64")
     """Pairs an answer with its question: the answer repeats the number that the asking node chose."""
 
-    source: "NodeIdProto | None" = _pb.field(2, "message", optional=True)
+    source: "NodeIdProto | None" = _pb.declare(2, "message", optional=True)
     """The node that the message comes from."""
 
-    target: "MessageTargetProto | None" = _pb.field(3, "message", optional=True)
+    target: "MessageTargetProto | None" = _pb.declare(3, "message", optional=True)
     """The node, or the route, that it goes to."""
 
-    content: "MessageContentProto | None" = _pb.field(4, "message", optional=True)
+    content: "MessageContentProto | None" = _pb.declare(4, "message", optional=True)
     """What it says."""
 
-    attempts: "int" = _pb.field(5, "int64")
+    attempts: "int" = _pb.declare(5, "int64")
     """How often its delivery was tried before."""
 
-    timeout_ms: "int" = _pb.field(100, "int64")
+    timeout_ms: "int" = _pb.declare(100, "int64")
     """How long the asking side still waits for the answer when this leaves it, in milliseconds; 0 where it does not say. A
     method that has not begun by then is not run.
     """
 
-    lease: "int" = _pb.field(101, "int64")
+    lease: "int" = _pb.declare(101, "int64")
     """The lease under which the asking side knows the target; 0 where it does not say. A node that lives under another one
     does not run what it is asked.
     """
 
-    withdrawn: "bool" = _pb.field(102, "bool")
+    withdrawn: "bool" = _pb.declare(102, "bool")
     """Whoever asked under this number waits no more, and the message has no content: what has not begun is not run, and
     no answer is wanted.
     """
 
-    client: "str" = _pb.field(103, "string")
+    client: "str" = _pb.declare(103, "string")
     """The host of the client for which a node sends this on; empty for what it asks itself. It counts from nodes alone."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MessageTargetProto(_pb.Message, name="orbit.shared.MessageTargetProto", pool=default_message_pool):
     """Where a message goes.
 
@@ -379,10 +378,10 @@ class MessageTargetProto(_pb.Message, name="orbit.shared.MessageTargetProto", po
         - target: Exactly one form is set.
     """
 
-    unicast_target: "MessageTargetProtoUnicast | None" = _pb.field(1, "message", optional=True, group="target")
+    unicast_target: "MessageTargetProtoUnicast | None" = _pb.declare(1, "message", optional=True, group="target")
     """Straight to one node."""
 
-    routed_unicast_target: "MessageTargetProtoRoutedUnicast | None" = _pb.field(
+    routed_unicast_target: "MessageTargetProtoRoutedUnicast | None" = _pb.declare(
         2, "message", optional=True, group="target"
     )
     """By way of other nodes."""
@@ -394,122 +393,122 @@ class MessageTargetProto(_pb.Message, name="orbit.shared.MessageTargetProto", po
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MessageTargetProtoRoutedUnicast(
     _pb.Message, name="orbit.shared.MessageTargetProto.RoutedUnicast", pool=default_message_pool
 ):
     """To the last node of a list, by way of those before it."""
 
-    target: "list[NodeIdProto]" = _pb.field(1, "message", repeated=True)
+    target: "list[NodeIdProto]" = _pb.declare(1, "message", repeated=True)
     """The nodes still to pass, next one first."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class MessageTargetProtoUnicast(_pb.Message, name="orbit.shared.MessageTargetProto.Unicast", pool=default_message_pool):
     """Straight to one node."""
 
-    target: "NodeIdProto | None" = _pb.field(1, "message", optional=True)
+    target: "NodeIdProto | None" = _pb.declare(1, "message", optional=True)
     """The receiving node."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class NamespacedAddressableReferenceProto(
     _pb.Message, name="orbit.shared.NamespacedAddressableReferenceProto", pool=default_message_pool
 ):
     """The name of one actor within one namespace of a cluster."""
 
-    namespace: "str" = _pb.field(1, "string")
+    namespace: "str" = _pb.declare(1, "string")
     """The namespace that the actor lives in."""
 
-    addressable_reference: "AddressableReferenceProto | None" = _pb.field(2, "message", optional=True)
+    addressable_reference: "AddressableReferenceProto | None" = _pb.declare(2, "message", optional=True)
     """The actor within that namespace."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class NoKeyProto(_pb.Message, name="orbit.shared.NoKeyProto", pool=default_message_pool):
     """Says that an actor has no key; it carries nothing."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class NodeCapabilitiesProto(_pb.Message, name="orbit.shared.NodeCapabilitiesProto", pool=default_message_pool):
     """What a node offers to its cluster."""
 
-    addressable_types: "list[str]" = _pb.field(1, "string", repeated=True)
+    addressable_types: "list[str]" = _pb.declare(1, "string", repeated=True)
     """The actor types that this node can host."""
 
-    max_addressables: "int | None" = _pb.field(2, "uint32", optional=True)
+    max_addressables: "int | None" = _pb.declare(2, "uint32", optional=True)
     """How many actors this node hosts at most; unset means no limit of its own."""
 
-    tags: "dict[str, str]" = _pb.field(3, "map", map_meta=betterproto2.map_meta("string", "string"))
+    tags: "dict[str, str]" = _pb.declare(3, "map", map_meta=betterproto2.map_meta("string", "string"))
     """Free labels for placement, such as a zone or a rack."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class NodeIdProto(_pb.Message, name="orbit.shared.NodeIdProto", pool=default_message_pool):
     """The identity of a node."""
 
-    key: "str" = _pb.field(1, "string")
+    key: "str" = _pb.declare(1, "string")
     """The name of the node, unique within its namespace."""
 
-    namespace: "str" = _pb.field(2, "string")
+    namespace: "str" = _pb.declare(2, "string")
     """The namespace of the node; clusters call the usual one "default"."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class NodeInfoProto(_pb.Message, name="orbit.shared.NodeInfoProto", pool=default_message_pool):
     """Everything a cluster knows about one node."""
 
-    id: "NodeIdProto | None" = _pb.field(1, "message", optional=True)
+    id: "NodeIdProto | None" = _pb.declare(1, "message", optional=True)
     """Who the node is."""
 
-    url: "str" = _pb.field(2, "string")
+    url: "str" = _pb.declare(2, "string")
     """The host name or address at which other nodes reach it."""
 
-    port: "int" = _pb.field(3, "uint32")
+    port: "int" = _pb.declare(3, "uint32")
     """The TCP port at that address."""
 
-    capabilities: "NodeCapabilitiesProto | None" = _pb.field(4, "message", optional=True)
+    capabilities: "NodeCapabilitiesProto | None" = _pb.declare(4, "message", optional=True)
     """What it can host."""
 
-    status: "NodeStatusProto" = _pb.field(5, "enum", default_factory=lambda: NodeStatusProto(0))
+    status: "NodeStatusProto" = _pb.declare(5, "enum", default_factory=lambda: NodeStatusProto(0))
     """Whether it takes new work."""
 
-    lease: "NodeLeaseProto | None" = _pb.field(6, "message", optional=True)
+    lease: "NodeLeaseProto | None" = _pb.declare(6, "message", optional=True)
     """Its membership, unset while it has not joined."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class NodeLeaseProto(_pb.Message, name="orbit.shared.NodeLeaseProto", pool=default_message_pool):
     """The membership of a node in its cluster, for a limited time."""
 
-    node_id: "NodeIdProto | None" = _pb.field(1, "message", optional=True)
+    node_id: "NodeIdProto | None" = _pb.declare(1, "message", optional=True)
     """The member."""
 
-    expires_at: "datetime.datetime | None" = _pb.field(
+    expires_at: "datetime.datetime | None" = _pb.declare(
         2, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
     """From this moment on, the node is no member any more."""
 
-    renew_at: "datetime.datetime | None" = _pb.field(
+    renew_at: "datetime.datetime | None" = _pb.declare(
         3, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
     """From this moment on, the node should renew its membership."""
 
-    challenge_token: "str | None" = _pb.field(4, "string", optional=True)
+    challenge_token: "str | None" = _pb.declare(4, "string", optional=True)
     """A secret that the node must show to renew; unset where the directory asks for none."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ProofProto(_pb.Message, name="orbit.shared.ProofProto", pool=default_message_pool):
     """One step of a proof; each has what its sender adds."""
 
-    nonce: "bytes" = _pb.field(1, "bytes")
+    nonce: "bytes" = _pb.declare(1, "bytes")
     """32 random bytes, new for each connection."""
 
-    node: "str" = _pb.field(2, "string")
+    node: "str" = _pb.declare(2, "string")
     """Who proves itself, as "namespace:key"."""
 
-    code: "bytes" = _pb.field(3, "bytes")
+    code: "bytes" = _pb.declare(3, "bytes")
     """HMAC-SHA256 with the secret, over the side that speaks, both nonces and the node."""
 
 

@@ -3,7 +3,6 @@
 # sources: orbit/transactions/exchange.proto, orbit/transactions/transaction.proto
 
 import typing
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -107,266 +106,266 @@ class TransactionVoteProtoVoteType(_pb.Enum):
     """It cannot tell yet."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AbortMessage(_pb.Message, name="orbit.transactions.AbortMessage", pool=default_message_pool):
     """Tells a participant to undo its prepared work."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
-    reason: "str" = _pb.field(2, "string")
+    reason: "str" = _pb.declare(2, "string")
     """Why, for a person to read."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AckMessage(_pb.Message, name="orbit.transactions.AckMessage", pool=default_message_pool):
     """Says that a participant carried out the decision."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
-    participant_type: "str" = _pb.field(2, "string")
+    participant_type: "str" = _pb.declare(2, "string")
     """The type of the actor."""
 
-    participant_key: "str" = _pb.field(3, "string")
+    participant_key: "str" = _pb.declare(3, "string")
     """The key of the actor as text."""
 
-    success: "bool" = _pb.field(4, "bool")
+    success: "bool" = _pb.declare(4, "bool")
     """False if it could not be carried out."""
 
-    error: "str | None" = _pb.field(5, "string", optional=True)
+    error: "str | None" = _pb.declare(5, "string", optional=True)
     """Why it could not; unset on success."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ActorStateMessage(_pb.Message, name="orbit.transactions.ActorStateMessage", pool=default_message_pool):
     """The state of an actor."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction that reads."""
 
-    state: "str" = _pb.field(2, "string")
+    state: "str" = _pb.declare(2, "string")
     """The state after what is committed, as JSON."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BroadcastMessageRequest(
     _pb.Message, name="orbit.transactions.BroadcastMessageRequest", pool=default_message_pool
 ):
     """One message for several actors."""
 
-    sender_node_id: "str" = _pb.field(1, "string")
+    sender_node_id: "str" = _pb.declare(1, "string")
     """The node that sends."""
 
-    targets: "list[Target]" = _pb.field(2, "message", repeated=True)
+    targets: "list[Target]" = _pb.declare(2, "message", repeated=True)
     """The receiving actors."""
 
-    message: "TransactionMessageProto | None" = _pb.field(3, "message", optional=True)
+    message: "TransactionMessageProto | None" = _pb.declare(3, "message", optional=True)
     """What is sent to each."""
 
-    timeout_ms: "int" = _pb.field(4, "int64")
+    timeout_ms: "int" = _pb.declare(4, "int64")
     """How long the sender waits, in milliseconds."""
 
-    inline_reply: "bool" = _pb.field(100, "bool")
+    inline_reply: "bool" = _pb.declare(100, "bool")
     """Whether the sender takes what the actors say to it in the response."""
 
-    accepts_agreed: "bool" = _pb.field(101, "bool")
+    accepts_agreed: "bool" = _pb.declare(101, "bool")
     """Whether the sender also understands `agreed` in the results."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BroadcastMessageResponse(
     _pb.Message, name="orbit.transactions.BroadcastMessageResponse", pool=default_message_pool
 ):
     """How a broadcast went."""
 
-    successful_sends: "int" = _pb.field(1, "int32")
+    successful_sends: "int" = _pb.declare(1, "int32")
     """How many actors took the message."""
 
-    failed_sends: "int" = _pb.field(2, "int32")
+    failed_sends: "int" = _pb.declare(2, "int32")
     """How many did not."""
 
-    errors: "list[str]" = _pb.field(3, "string", repeated=True)
+    errors: "list[str]" = _pb.declare(3, "string", repeated=True)
     """Why not, one text for each actor that failed."""
 
-    results: "list[TransactionMessageResponse]" = _pb.field(100, "message", repeated=True)
+    results: "list[TransactionMessageResponse]" = _pb.declare(100, "message", repeated=True)
     """How it went for each target, in the order of the request."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class CommitMessage(_pb.Message, name="orbit.transactions.CommitMessage", pool=default_message_pool):
     """Tells a participant to make its prepared work final."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ExchangeAnswerProto(_pb.Message, name="orbit.transactions.ExchangeAnswerProto", pool=default_message_pool):
     """The answer to one request. One that has neither results nor a status was not looked at, and wants a call of its own."""
 
-    number: "int" = _pb.field(1, "uint64")
+    number: "int" = _pb.declare(1, "uint64")
     """The request."""
 
-    results: "list[TransactionMessageResponse]" = _pb.field(2, "message", repeated=True)
+    results: "list[TransactionMessageResponse]" = _pb.declare(2, "message", repeated=True)
     """How it went for each actor, in the order of the request."""
 
-    status: "int" = _pb.field(3, "int32")
+    status: "int" = _pb.declare(3, "int32")
     """The status of gRPC with which the request was refused as a whole; 0 if it was not."""
 
-    reason: "str" = _pb.field(4, "string")
+    reason: "str" = _pb.declare(4, "string")
     """Why, for a person to read."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ExchangeAnswersProto(_pb.Message, name="orbit.transactions.ExchangeAnswersProto", pool=default_message_pool):
     """What a node answers at one time."""
 
-    done: "list[int]" = _pb.field(1, "uint64", repeated=True)
+    done: "list[int]" = _pb.declare(1, "uint64", repeated=True)
     """The requests of which there is nothing to tell: every actor has said yes, or has done what it was told."""
 
-    answers: "list[ExchangeAnswerProto]" = _pb.field(2, "message", repeated=True)
+    answers: "list[ExchangeAnswerProto]" = _pb.declare(2, "message", repeated=True)
     """All others."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ExchangeRequestProto(_pb.Message, name="orbit.transactions.ExchangeRequestProto", pool=default_message_pool):
     """One message for some actors of the receiving node."""
 
-    number: "int" = _pb.field(1, "uint64")
+    number: "int" = _pb.declare(1, "uint64")
     """Another one for each request of a stream."""
 
-    message: "TransactionMessageProto | None" = _pb.field(2, "message", optional=True)
+    message: "TransactionMessageProto | None" = _pb.declare(2, "message", optional=True)
     """What is sent to each; a Prepare only has their operations."""
 
-    targets: "list[Target]" = _pb.field(3, "message", repeated=True)
+    targets: "list[Target]" = _pb.declare(3, "message", repeated=True)
     """The receiving actors; none for those that the operations of a Prepare name."""
 
-    timeout_ms: "int" = _pb.field(4, "int64")
+    timeout_ms: "int" = _pb.declare(4, "int64")
     """How long the sender waits, in milliseconds."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ExchangeRequestsProto(_pb.Message, name="orbit.transactions.ExchangeRequestsProto", pool=default_message_pool):
     """What a node says at one time."""
 
-    sender_node_id: "str" = _pb.field(1, "string")
+    sender_node_id: "str" = _pb.declare(1, "string")
     """The node that sends; the same in all frames of a stream."""
 
-    requests: "list[ExchangeRequestProto]" = _pb.field(2, "message", repeated=True)
+    requests: "list[ExchangeRequestProto]" = _pb.declare(2, "message", repeated=True)
     """Requests, for as many transactions."""
 
-    commits: "list[int]" = _pb.field(3, "uint64", repeated=True)
+    commits: "list[int]" = _pb.declare(3, "uint64", repeated=True)
     """Commits, each by the number of the request that has asked to prepare: for the same actors, who have all said yes. The
     answer has the same number once more.
     """
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthCheckRequest(_pb.Message, name="orbit.transactions.HealthCheckRequest", pool=default_message_pool):
     """Asks whether a node takes part in transactions."""
 
-    node_id: "str" = _pb.field(1, "string")
+    node_id: "str" = _pb.declare(1, "string")
     """The node that asks."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthCheckResponse(_pb.Message, name="orbit.transactions.HealthCheckResponse", pool=default_message_pool):
     """Whether a node takes part in transactions."""
 
-    status: "HealthCheckResponseStatus" = _pb.field(1, "enum", default_factory=lambda: HealthCheckResponseStatus(0))
+    status: "HealthCheckResponseStatus" = _pb.declare(1, "enum", default_factory=lambda: HealthCheckResponseStatus(0))
     """The state now."""
 
-    version: "str" = _pb.field(2, "string")
+    version: "str" = _pb.declare(2, "string")
     """The version of the software that answers."""
 
-    uptime_ms: "int" = _pb.field(3, "int64")
+    uptime_ms: "int" = _pb.declare(3, "int64")
     """How long it has been running, in milliseconds."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class PrepareMessage(_pb.Message, name="orbit.transactions.PrepareMessage", pool=default_message_pool):
     """Asks a participant to get ready and to vote."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
-    operations: "list[TransactionOperationProto]" = _pb.field(2, "message", repeated=True)
+    operations: "list[TransactionOperationProto]" = _pb.declare(2, "message", repeated=True)
     """What the participant is to do, in this order."""
 
-    timeout_ms: "int" = _pb.field(3, "int64")
+    timeout_ms: "int" = _pb.declare(3, "int64")
     """How long the coordinator waits for the vote, in milliseconds."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class QueryStatusMessage(_pb.Message, name="orbit.transactions.QueryStatusMessage", pool=default_message_pool):
     """Asks how a transaction stands."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ReadMessage(_pb.Message, name="orbit.transactions.ReadMessage", pool=default_message_pool):
     """Asks an actor for its state, which may change at once."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction that reads."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class StatusResponseMessage(_pb.Message, name="orbit.transactions.StatusResponseMessage", pool=default_message_pool):
     """Says how a transaction stands."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
-    state: "TransactionStateProto | None" = _pb.field(2, "message", optional=True)
+    state: "TransactionStateProto | None" = _pb.declare(2, "message", optional=True)
     """Its state."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Target(_pb.Message, name="orbit.transactions.Target", pool=default_message_pool):
     """An actor that receives a broadcast."""
 
-    actor_type: "str" = _pb.field(1, "string")
+    actor_type: "str" = _pb.declare(1, "string")
     """Its type."""
 
-    actor_key: "str" = _pb.field(2, "string")
+    actor_key: "str" = _pb.declare(2, "string")
     """Its key as text; "no-key" where its type has a single actor."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionIdProto(_pb.Message, name="orbit.transactions.TransactionIdProto", pool=default_message_pool):
     """The identity of a transaction."""
 
-    id: "str" = _pb.field(1, "string")
+    id: "str" = _pb.declare(1, "string")
     """A UUID in its text form."""
 
-    coordinator_node: "str" = _pb.field(2, "string")
+    coordinator_node: "str" = _pb.declare(2, "string")
     """The node that coordinates it."""
 
-    created_at: "int" = _pb.field(3, "int64")
+    created_at: "int" = _pb.declare(3, "int64")
     """When it began, in milliseconds since 1970-01-01 UTC by the coordinator's clock: for people, if there is a log_id."""
 
-    log_id: "int" = _pb.field(100, "fixed64")
+    log_id: "int" = _pb.declare(100, "fixed64")
     """Which log the coordinator keeps its decisions in: a random number, another for every log. 0 if it does not say so,
     and then whoever does not know the transaction takes it for aborted.
     """
 
-    number: "int" = _pb.field(101, "uint64")
+    number: "int" = _pb.declare(101, "uint64")
     """Rises from one transaction of this log to the next."""
 
-    previous_attempts: "int" = _pb.field(102, "uint64")
+    previous_attempts: "int" = _pb.declare(102, "uint64")
     """How often its owner has tried the same before: who has tried more often goes first."""
 
-    context: "dict[str, str]" = _pb.field(103, "map", map_meta=betterproto2.map_meta("string", "string"))
+    context: "dict[str, str]" = _pb.declare(103, "map", map_meta=betterproto2.map_meta("string", "string"))
     """What observers of the owner say to those of the participants, such as "traceparent". At most 16 entries of 4,096
     characters together; more are taken for none, and peers that do not know the field go without.
     """
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionMessageProto(
     _pb.Message, name="orbit.transactions.TransactionMessageProto", pool=default_message_pool
 ):
@@ -376,31 +375,31 @@ class TransactionMessageProto(
         - message_type: Exactly one kind is set.
     """
 
-    prepare: "PrepareMessage | None" = _pb.field(1, "message", optional=True, group="message_type")
+    prepare: "PrepareMessage | None" = _pb.declare(1, "message", optional=True, group="message_type")
     """Coordinator to participant: get ready and vote."""
 
-    vote: "VoteMessage | None" = _pb.field(2, "message", optional=True, group="message_type")
+    vote: "VoteMessage | None" = _pb.declare(2, "message", optional=True, group="message_type")
     """Participant to coordinator: the vote."""
 
-    commit: "CommitMessage | None" = _pb.field(3, "message", optional=True, group="message_type")
+    commit: "CommitMessage | None" = _pb.declare(3, "message", optional=True, group="message_type")
     """Coordinator to participant: make it so."""
 
-    abort: "AbortMessage | None" = _pb.field(4, "message", optional=True, group="message_type")
+    abort: "AbortMessage | None" = _pb.declare(4, "message", optional=True, group="message_type")
     """Coordinator to participant: undo it."""
 
-    acknowledge: "AckMessage | None" = _pb.field(5, "message", optional=True, group="message_type")
+    acknowledge: "AckMessage | None" = _pb.declare(5, "message", optional=True, group="message_type")
     """Participant to coordinator: the decision is carried out."""
 
-    query_status: "QueryStatusMessage | None" = _pb.field(6, "message", optional=True, group="message_type")
+    query_status: "QueryStatusMessage | None" = _pb.declare(6, "message", optional=True, group="message_type")
     """Either to either: how does it stand?"""
 
-    status_response: "StatusResponseMessage | None" = _pb.field(7, "message", optional=True, group="message_type")
+    status_response: "StatusResponseMessage | None" = _pb.declare(7, "message", optional=True, group="message_type")
     """The answer to a query."""
 
-    read: "ReadMessage | None" = _pb.field(100, "message", optional=True, group="message_type")
+    read: "ReadMessage | None" = _pb.declare(100, "message", optional=True, group="message_type")
     """Coordinator to participant: what is your state?"""
 
-    actor_state: "ActorStateMessage | None" = _pb.field(101, "message", optional=True, group="message_type")
+    actor_state: "ActorStateMessage | None" = _pb.declare(101, "message", optional=True, group="message_type")
     """The answer to that."""
 
     if typing.TYPE_CHECKING:
@@ -418,157 +417,157 @@ class TransactionMessageProto(
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionMessageRequest(
     _pb.Message, name="orbit.transactions.TransactionMessageRequest", pool=default_message_pool
 ):
     """One message for one actor."""
 
-    sender_node_id: "str" = _pb.field(1, "string")
+    sender_node_id: "str" = _pb.declare(1, "string")
     """The node that sends."""
 
-    target_actor_type: "str" = _pb.field(2, "string")
+    target_actor_type: "str" = _pb.declare(2, "string")
     """The type of the receiving actor."""
 
-    target_actor_key: "str" = _pb.field(3, "string")
+    target_actor_key: "str" = _pb.declare(3, "string")
     """The key of the receiving actor as text; "no-key" where its type has a single actor."""
 
-    message: "TransactionMessageProto | None" = _pb.field(4, "message", optional=True)
+    message: "TransactionMessageProto | None" = _pb.declare(4, "message", optional=True)
     """What is sent."""
 
-    timeout_ms: "int" = _pb.field(5, "int64")
+    timeout_ms: "int" = _pb.declare(5, "int64")
     """How long the sender waits, in milliseconds."""
 
-    inline_reply: "bool" = _pb.field(100, "bool")
+    inline_reply: "bool" = _pb.declare(100, "bool")
     """Whether the sender takes what the actor says to it in the response; otherwise it is sent as a message of its own."""
 
-    accepts_agreed: "bool" = _pb.field(101, "bool")
+    accepts_agreed: "bool" = _pb.declare(101, "bool")
     """Whether the sender also understands `agreed` in the response."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionMessageResponse(
     _pb.Message, name="orbit.transactions.TransactionMessageResponse", pool=default_message_pool
 ):
     """Whether a message was delivered."""
 
-    success: "bool" = _pb.field(1, "bool")
+    success: "bool" = _pb.declare(1, "bool")
     """True if the actor took it."""
 
-    error_message: "str" = _pb.field(2, "string")
+    error_message: "str" = _pb.declare(2, "string")
     """Why not; empty on success."""
 
-    processing_time_ms: "int" = _pb.field(3, "int64")
+    processing_time_ms: "int" = _pb.declare(3, "int64")
     """How long the delivery took on the receiving side, in milliseconds."""
 
-    reply: "TransactionMessageProto | None" = _pb.field(100, "message", optional=True)
+    reply: "TransactionMessageProto | None" = _pb.declare(100, "message", optional=True)
     """What the actor says to the message, if inline_reply was set: a vote, an acknowledgement or a state."""
 
-    agreed: "bool" = _pb.field(101, "bool")
+    agreed: "bool" = _pb.declare(101, "bool")
     """In place of `reply`: a plain yes to a Prepare, or the successful acknowledgement of a Commit or an Abort."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionOperationProto(
     _pb.Message, name="orbit.transactions.TransactionOperationProto", pool=default_message_pool
 ):
     """One thing that a participant is to do."""
 
-    operation_id: "str" = _pb.field(1, "string")
+    operation_id: "str" = _pb.declare(1, "string")
     """The identity of the operation, so that doing it twice can be noticed."""
 
-    target_actor_type: "str" = _pb.field(2, "string")
+    target_actor_type: "str" = _pb.declare(2, "string")
     """The type of the actor that does it."""
 
-    target_actor_key: "str" = _pb.field(3, "string")
+    target_actor_key: "str" = _pb.declare(3, "string")
     """The key of that actor as text."""
 
-    operation_type: "str" = _pb.field(4, "string")
+    operation_type: "str" = _pb.declare(4, "string")
     """What to do, in the words of that actor type."""
 
-    operation_data: "str" = _pb.field(5, "string")
+    operation_data: "str" = _pb.declare(5, "string")
     """With what, as JSON."""
 
-    compensation_data: "str | None" = _pb.field(6, "string", optional=True)
+    compensation_data: "str | None" = _pb.declare(6, "string", optional=True)
     """What the actor needs to undo it, as JSON; unset if it needs nothing."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionStateProto(_pb.Message, name="orbit.transactions.TransactionStateProto", pool=default_message_pool):
     """How a transaction stands."""
 
-    state_type: "TransactionStateProtoStateType" = _pb.field(
+    state_type: "TransactionStateProtoStateType" = _pb.declare(
         1, "enum", default_factory=lambda: TransactionStateProtoStateType(0)
     )
     """The state now."""
 
-    details: "str | None" = _pb.field(2, "string", optional=True)
+    details: "str | None" = _pb.declare(2, "string", optional=True)
     """More on it, for a person to read."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionStatusRequest(
     _pb.Message, name="orbit.transactions.TransactionStatusRequest", pool=default_message_pool
 ):
     """Asks what a node knows of a transaction."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionStatusResponse(
     _pb.Message, name="orbit.transactions.TransactionStatusResponse", pool=default_message_pool
 ):
     """What a node knows of a transaction."""
 
-    found: "bool" = _pb.field(1, "bool")
+    found: "bool" = _pb.declare(1, "bool")
     """False if it knows nothing of it; then nothing else is set."""
 
-    state: "TransactionStateProto | None" = _pb.field(2, "message", optional=True)
+    state: "TransactionStateProto | None" = _pb.declare(2, "message", optional=True)
     """How it stands."""
 
-    participants: "list[str]" = _pb.field(3, "string", repeated=True)
+    participants: "list[str]" = _pb.declare(3, "string", repeated=True)
     """The actors that take part, each as text."""
 
-    created_at: "int" = _pb.field(4, "int64")
+    created_at: "int" = _pb.declare(4, "int64")
     """When it began, in milliseconds since 1970-01-01 UTC."""
 
-    updated_at: "int" = _pb.field(5, "int64")
+    updated_at: "int" = _pb.declare(5, "int64")
     """When its state last changed, in milliseconds since 1970-01-01 UTC."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class TransactionVoteProto(_pb.Message, name="orbit.transactions.TransactionVoteProto", pool=default_message_pool):
     """Whether a participant can commit."""
 
-    vote_type: "TransactionVoteProtoVoteType" = _pb.field(
+    vote_type: "TransactionVoteProtoVoteType" = _pb.declare(
         1, "enum", default_factory=lambda: TransactionVoteProtoVoteType(0)
     )
     """The vote."""
 
-    reason: "str | None" = _pb.field(2, "string", optional=True)
+    reason: "str | None" = _pb.declare(2, "string", optional=True)
     """Why, for a person to read; unset on YES."""
 
-    retryable: "bool" = _pb.field(100, "bool")
+    retryable: "bool" = _pb.declare(100, "bool")
     """Whether another attempt may succeed: the actor was busy."""
 
-    state: "str | None" = _pb.field(101, "string", optional=True)
+    state: "str | None" = _pb.declare(101, "string", optional=True)
     """The state of the actor as JSON, if it was to be read; on YES it stays as it is until the end of the transaction."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class VoteMessage(_pb.Message, name="orbit.transactions.VoteMessage", pool=default_message_pool):
     """The vote of a participant."""
 
-    transaction_id: "TransactionIdProto | None" = _pb.field(1, "message", optional=True)
+    transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
-    participant_type: "str" = _pb.field(2, "string")
+    participant_type: "str" = _pb.declare(2, "string")
     """The type of the voting actor."""
 
-    participant_key: "str" = _pb.field(3, "string")
+    participant_key: "str" = _pb.declare(3, "string")
     """The key of the voting actor as text."""
 
-    vote: "TransactionVoteProto | None" = _pb.field(4, "message", optional=True)
+    vote: "TransactionVoteProto | None" = _pb.declare(4, "message", optional=True)
     """The vote."""

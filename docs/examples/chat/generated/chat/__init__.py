@@ -2,8 +2,6 @@
 # This file has been @generated
 # sources: chat.proto
 
-from dataclasses import dataclass
-
 from orbit_net import message as _pb
 
 from ..message_pool import default_message_pool
@@ -11,20 +9,20 @@ from ..message_pool import default_message_pool
 __all__ = ["Line", "Position", "Post"]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Line(_pb.Message, name="chat.Line", pool=default_message_pool):
-    number: "int" = _pb.field(1, "uint64")
+    number: "int" = _pb.declare(1, "uint64")
     """The sequence number: 1 for the first line of the room, without gaps."""
 
-    text: "str" = _pb.field(2, "string")
+    text: "str" = _pb.declare(2, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Position(_pb.Message, name="chat.Position", pool=default_message_pool):
-    after: "int" = _pb.field(1, "uint64")
+    after: "int" = _pb.declare(1, "uint64")
     """The number of the last line that the subscriber has received, or 0."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Post(_pb.Message, name="chat.Post", pool=default_message_pool):
-    text: "str" = _pb.field(1, "string")
+    text: "str" = _pb.declare(1, "string")

@@ -2,8 +2,6 @@
 # This file has been @generated
 # sources: greeter.proto
 
-from dataclasses import dataclass
-
 from orbit_net import message as _pb
 
 from ..message_pool import default_message_pool
@@ -11,11 +9,11 @@ from ..message_pool import default_message_pool
 __all__ = ["Hello", "Reply"]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Hello(_pb.Message, name="greeter.Hello", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
+    name: "str" = _pb.declare(1, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Reply(_pb.Message, name="greeter.Reply", pool=default_message_pool):
-    text: "str" = _pb.field(1, "string")
+    text: "str" = _pb.declare(1, "string")

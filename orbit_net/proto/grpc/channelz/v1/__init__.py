@@ -4,7 +4,6 @@
 
 import datetime
 import typing
-from dataclasses import dataclass
 
 from orbit_net import message as _pb
 
@@ -75,15 +74,15 @@ class ChannelTraceEventSeverity(_pb.Enum):
     CT_ERROR = 3
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Address(_pb.Message, name="grpc.channelz.v1.Address", pool=default_message_pool):
     """Oneofs:
         - address
     """
 
-    tcpip_address: "AddressTcpIpAddress | None" = _pb.field(1, "message", optional=True, group="address")
-    uds_address: "AddressUdsAddress | None" = _pb.field(2, "message", optional=True, group="address")
-    other_address: "AddressOtherAddress | None" = _pb.field(3, "message", optional=True, group="address")
+    tcpip_address: "AddressTcpIpAddress | None" = _pb.declare(1, "message", optional=True, group="address")
+    uds_address: "AddressUdsAddress | None" = _pb.declare(2, "message", optional=True, group="address")
+    other_address: "AddressOtherAddress | None" = _pb.declare(3, "message", optional=True, group="address")
 
     if typing.TYPE_CHECKING:
 
@@ -92,88 +91,88 @@ class Address(_pb.Message, name="grpc.channelz.v1.Address", pool=default_message
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AddressOtherAddress(_pb.Message, name="grpc.channelz.v1.Address.OtherAddress", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    value: "google_protobuf.Any | None" = _pb.field(2, "message", optional=True)
+    name: "str" = _pb.declare(1, "string")
+    value: "google_protobuf.Any | None" = _pb.declare(2, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AddressTcpIpAddress(_pb.Message, name="grpc.channelz.v1.Address.TcpIpAddress", pool=default_message_pool):
-    ip_address: "bytes" = _pb.field(1, "bytes")
+    ip_address: "bytes" = _pb.declare(1, "bytes")
     """4 or 16 bytes."""
 
-    port: "int" = _pb.field(2, "int32")
+    port: "int" = _pb.declare(2, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class AddressUdsAddress(_pb.Message, name="grpc.channelz.v1.Address.UdsAddress", pool=default_message_pool):
-    filename: "str" = _pb.field(1, "string")
+    filename: "str" = _pb.declare(1, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Channel(_pb.Message, name="grpc.channelz.v1.Channel", pool=default_message_pool):
     """What calls are made on."""
 
-    ref: "ChannelRef | None" = _pb.field(1, "message", optional=True)
-    data: "ChannelData | None" = _pb.field(2, "message", optional=True)
-    channel_ref: "list[ChannelRef]" = _pb.field(3, "message", repeated=True)
+    ref: "ChannelRef | None" = _pb.declare(1, "message", optional=True)
+    data: "ChannelData | None" = _pb.declare(2, "message", optional=True)
+    channel_ref: "list[ChannelRef]" = _pb.declare(3, "message", repeated=True)
     """Of these three at most one has anything in it."""
 
-    subchannel_ref: "list[SubchannelRef]" = _pb.field(4, "message", repeated=True)
-    socket_ref: "list[SocketRef]" = _pb.field(5, "message", repeated=True)
+    subchannel_ref: "list[SubchannelRef]" = _pb.declare(4, "message", repeated=True)
+    socket_ref: "list[SocketRef]" = _pb.declare(5, "message", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ChannelConnectivityState(
     _pb.Message, name="grpc.channelz.v1.ChannelConnectivityState", pool=default_message_pool
 ):
     """Whether there is a connection."""
 
-    state: "ChannelConnectivityStateState" = _pb.field(
+    state: "ChannelConnectivityStateState" = _pb.declare(
         1, "enum", default_factory=lambda: ChannelConnectivityStateState(0)
     )
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ChannelData(_pb.Message, name="grpc.channelz.v1.ChannelData", pool=default_message_pool):
     """What a channel or subchannel has done."""
 
-    state: "ChannelConnectivityState | None" = _pb.field(1, "message", optional=True)
-    target: "str" = _pb.field(2, "string")
+    state: "ChannelConnectivityState | None" = _pb.declare(1, "message", optional=True)
+    target: "str" = _pb.declare(2, "string")
     """What it was made for."""
 
-    trace: "ChannelTrace | None" = _pb.field(3, "message", optional=True)
-    calls_started: "int" = _pb.field(4, "int64")
-    calls_succeeded: "int" = _pb.field(5, "int64")
-    calls_failed: "int" = _pb.field(6, "int64")
-    last_call_started_timestamp: "datetime.datetime | None" = _pb.field(
+    trace: "ChannelTrace | None" = _pb.declare(3, "message", optional=True)
+    calls_started: "int" = _pb.declare(4, "int64")
+    calls_succeeded: "int" = _pb.declare(5, "int64")
+    calls_failed: "int" = _pb.declare(6, "int64")
+    last_call_started_timestamp: "datetime.datetime | None" = _pb.declare(
         7, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    max_connections_per_subchannel: "int" = _pb.field(8, "uint32")
+    max_connections_per_subchannel: "int" = _pb.declare(8, "uint32")
     """How many connections a subchannel may have at a time."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ChannelRef(_pb.Message, name="grpc.channelz.v1.ChannelRef", pool=default_message_pool):
-    channel_id: "int" = _pb.field(1, "int64")
-    name: "str" = _pb.field(2, "string")
+    channel_id: "int" = _pb.declare(1, "int64")
+    name: "str" = _pb.declare(2, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ChannelTrace(_pb.Message, name="grpc.channelz.v1.ChannelTrace", pool=default_message_pool):
     """The last things that happened."""
 
-    num_events_logged: "int" = _pb.field(1, "int64")
+    num_events_logged: "int" = _pb.declare(1, "int64")
     """How many there were, those that are forgotten included."""
 
-    creation_timestamp: "datetime.datetime | None" = _pb.field(
+    creation_timestamp: "datetime.datetime | None" = _pb.declare(
         2, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    events: "list[ChannelTraceEvent]" = _pb.field(3, "message", repeated=True)
+    events: "list[ChannelTraceEvent]" = _pb.declare(3, "message", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ChannelTraceEvent(_pb.Message, name="grpc.channelz.v1.ChannelTraceEvent", pool=default_message_pool):
     """One thing that happened.
 
@@ -181,13 +180,13 @@ class ChannelTraceEvent(_pb.Message, name="grpc.channelz.v1.ChannelTraceEvent", 
         - child_ref: To whom it happened, if not to the one that is asked about.
     """
 
-    description: "str" = _pb.field(1, "string")
-    severity: "ChannelTraceEventSeverity" = _pb.field(2, "enum", default_factory=lambda: ChannelTraceEventSeverity(0))
-    timestamp: "datetime.datetime | None" = _pb.field(
+    description: "str" = _pb.declare(1, "string")
+    severity: "ChannelTraceEventSeverity" = _pb.declare(2, "enum", default_factory=lambda: ChannelTraceEventSeverity(0))
+    timestamp: "datetime.datetime | None" = _pb.declare(
         3, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    channel_ref: "ChannelRef | None" = _pb.field(4, "message", optional=True, group="child_ref")
-    subchannel_ref: "SubchannelRef | None" = _pb.field(5, "message", optional=True, group="child_ref")
+    channel_ref: "ChannelRef | None" = _pb.declare(4, "message", optional=True, group="child_ref")
+    subchannel_ref: "SubchannelRef | None" = _pb.declare(5, "message", optional=True, group="child_ref")
 
     if typing.TYPE_CHECKING:
 
@@ -196,100 +195,100 @@ class ChannelTraceEvent(_pb.Message, name="grpc.channelz.v1.ChannelTraceEvent", 
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetChannelRequest(_pb.Message, name="grpc.channelz.v1.GetChannelRequest", pool=default_message_pool):
-    channel_id: "int" = _pb.field(1, "int64")
+    channel_id: "int" = _pb.declare(1, "int64")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetChannelResponse(_pb.Message, name="grpc.channelz.v1.GetChannelResponse", pool=default_message_pool):
-    channel: "Channel | None" = _pb.field(1, "message", optional=True)
+    channel: "Channel | None" = _pb.declare(1, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetServerRequest(_pb.Message, name="grpc.channelz.v1.GetServerRequest", pool=default_message_pool):
-    server_id: "int" = _pb.field(1, "int64")
+    server_id: "int" = _pb.declare(1, "int64")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetServerResponse(_pb.Message, name="grpc.channelz.v1.GetServerResponse", pool=default_message_pool):
-    server: "Server | None" = _pb.field(1, "message", optional=True)
+    server: "Server | None" = _pb.declare(1, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetServerSocketsRequest(_pb.Message, name="grpc.channelz.v1.GetServerSocketsRequest", pool=default_message_pool):
-    server_id: "int" = _pb.field(1, "int64")
-    start_socket_id: "int" = _pb.field(2, "int64")
+    server_id: "int" = _pb.declare(1, "int64")
+    start_socket_id: "int" = _pb.declare(2, "int64")
     """Only ids from this one on."""
 
-    max_results: "int" = _pb.field(3, "int64")
+    max_results: "int" = _pb.declare(3, "int64")
     """0 leaves it to the server; it may give less than is asked for."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetServerSocketsResponse(
     _pb.Message, name="grpc.channelz.v1.GetServerSocketsResponse", pool=default_message_pool
 ):
-    socket_ref: "list[SocketRef]" = _pb.field(1, "message", repeated=True)
-    end: "bool" = _pb.field(2, "bool")
+    socket_ref: "list[SocketRef]" = _pb.declare(1, "message", repeated=True)
+    end: "bool" = _pb.declare(2, "bool")
     """Whether there are no more."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetServersRequest(_pb.Message, name="grpc.channelz.v1.GetServersRequest", pool=default_message_pool):
-    start_server_id: "int" = _pb.field(1, "int64")
+    start_server_id: "int" = _pb.declare(1, "int64")
     """Only ids from this one on."""
 
-    max_results: "int" = _pb.field(2, "int64")
+    max_results: "int" = _pb.declare(2, "int64")
     """0 leaves it to the server; it may give less than is asked for."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetServersResponse(_pb.Message, name="grpc.channelz.v1.GetServersResponse", pool=default_message_pool):
-    server: "list[Server]" = _pb.field(1, "message", repeated=True)
-    end: "bool" = _pb.field(2, "bool")
+    server: "list[Server]" = _pb.declare(1, "message", repeated=True)
+    end: "bool" = _pb.declare(2, "bool")
     """Whether there are no more."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetSocketRequest(_pb.Message, name="grpc.channelz.v1.GetSocketRequest", pool=default_message_pool):
-    socket_id: "int" = _pb.field(1, "int64")
-    summary: "bool" = _pb.field(2, "bool")
+    socket_id: "int" = _pb.declare(1, "int64")
+    summary: "bool" = _pb.declare(2, "bool")
     """Whether what costs time to find out may be left out."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetSocketResponse(_pb.Message, name="grpc.channelz.v1.GetSocketResponse", pool=default_message_pool):
-    socket: "Socket | None" = _pb.field(1, "message", optional=True)
+    socket: "Socket | None" = _pb.declare(1, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetSubchannelRequest(_pb.Message, name="grpc.channelz.v1.GetSubchannelRequest", pool=default_message_pool):
-    subchannel_id: "int" = _pb.field(1, "int64")
+    subchannel_id: "int" = _pb.declare(1, "int64")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetSubchannelResponse(_pb.Message, name="grpc.channelz.v1.GetSubchannelResponse", pool=default_message_pool):
-    subchannel: "Subchannel | None" = _pb.field(1, "message", optional=True)
+    subchannel: "Subchannel | None" = _pb.declare(1, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetTopChannelsRequest(_pb.Message, name="grpc.channelz.v1.GetTopChannelsRequest", pool=default_message_pool):
-    start_channel_id: "int" = _pb.field(1, "int64")
+    start_channel_id: "int" = _pb.declare(1, "int64")
     """Only ids from this one on."""
 
-    max_results: "int" = _pb.field(2, "int64")
+    max_results: "int" = _pb.declare(2, "int64")
     """0 leaves it to the server; it may give less than is asked for."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class GetTopChannelsResponse(_pb.Message, name="grpc.channelz.v1.GetTopChannelsResponse", pool=default_message_pool):
-    channel: "list[Channel]" = _pb.field(1, "message", repeated=True)
-    end: "bool" = _pb.field(2, "bool")
+    channel: "list[Channel]" = _pb.declare(1, "message", repeated=True)
+    end: "bool" = _pb.declare(2, "bool")
     """Whether there are no more."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Security(_pb.Message, name="grpc.channelz.v1.Security", pool=default_message_pool):
     """How a connection is secured; nothing is set in plain text.
 
@@ -297,34 +296,34 @@ class Security(_pb.Message, name="grpc.channelz.v1.Security", pool=default_messa
         - model
     """
 
-    tls: "SecurityTls | None" = _pb.field(1, "message", optional=True, group="model")
-    other: "SecurityOtherSecurity | None" = _pb.field(2, "message", optional=True, group="model")
+    tls: "SecurityTls | None" = _pb.declare(1, "message", optional=True, group="model")
+    other: "SecurityOtherSecurity | None" = _pb.declare(2, "message", optional=True, group="model")
 
     if typing.TYPE_CHECKING:
 
         def WhichOneof(self, oneof: typing.Literal["model"], /) -> typing.Literal["tls", "other"] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SecurityOtherSecurity(_pb.Message, name="grpc.channelz.v1.Security.OtherSecurity", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    value: "google_protobuf.Any | None" = _pb.field(2, "message", optional=True)
+    name: "str" = _pb.declare(1, "string")
+    value: "google_protobuf.Any | None" = _pb.declare(2, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SecurityTls(_pb.Message, name="grpc.channelz.v1.Security.Tls", pool=default_message_pool):
     """Oneofs:
         - cipher_suite
     """
 
-    standard_name: "str | None" = _pb.field(1, "string", optional=True, group="cipher_suite")
+    standard_name: "str | None" = _pb.declare(1, "string", optional=True, group="cipher_suite")
     """As in the registry of IANA."""
 
-    other_name: "str | None" = _pb.field(2, "string", optional=True, group="cipher_suite")
-    local_certificate: "bytes" = _pb.field(3, "bytes")
+    other_name: "str | None" = _pb.declare(2, "string", optional=True, group="cipher_suite")
+    local_certificate: "bytes" = _pb.declare(3, "bytes")
     """Certificates, as DER."""
 
-    remote_certificate: "bytes" = _pb.field(4, "bytes")
+    remote_certificate: "bytes" = _pb.declare(4, "bytes")
 
     if typing.TYPE_CHECKING:
 
@@ -333,180 +332,180 @@ class SecurityTls(_pb.Message, name="grpc.channelz.v1.Security.Tls", pool=defaul
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Server(_pb.Message, name="grpc.channelz.v1.Server", pool=default_message_pool):
     """What answers calls."""
 
-    ref: "ServerRef | None" = _pb.field(1, "message", optional=True)
-    data: "ServerData | None" = _pb.field(2, "message", optional=True)
-    listen_socket: "list[SocketRef]" = _pb.field(3, "message", repeated=True)
+    ref: "ServerRef | None" = _pb.declare(1, "message", optional=True)
+    data: "ServerData | None" = _pb.declare(2, "message", optional=True)
+    listen_socket: "list[SocketRef]" = _pb.declare(3, "message", repeated=True)
     """Where it listens."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ServerData(_pb.Message, name="grpc.channelz.v1.ServerData", pool=default_message_pool):
     """What a server has done."""
 
-    trace: "ChannelTrace | None" = _pb.field(1, "message", optional=True)
-    calls_started: "int" = _pb.field(2, "int64")
-    calls_succeeded: "int" = _pb.field(3, "int64")
-    calls_failed: "int" = _pb.field(4, "int64")
-    last_call_started_timestamp: "datetime.datetime | None" = _pb.field(
+    trace: "ChannelTrace | None" = _pb.declare(1, "message", optional=True)
+    calls_started: "int" = _pb.declare(2, "int64")
+    calls_succeeded: "int" = _pb.declare(3, "int64")
+    calls_failed: "int" = _pb.declare(4, "int64")
+    last_call_started_timestamp: "datetime.datetime | None" = _pb.declare(
         5, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ServerRef(_pb.Message, name="grpc.channelz.v1.ServerRef", pool=default_message_pool):
-    server_id: "int" = _pb.field(5, "int64")
-    name: "str" = _pb.field(6, "string")
+    server_id: "int" = _pb.declare(5, "int64")
+    name: "str" = _pb.declare(6, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Socket(_pb.Message, name="grpc.channelz.v1.Socket", pool=default_message_pool):
     """A connection, or where a server listens."""
 
-    ref: "SocketRef | None" = _pb.field(1, "message", optional=True)
-    data: "SocketData | None" = _pb.field(2, "message", optional=True)
-    local: "Address | None" = _pb.field(3, "message", optional=True)
-    remote: "Address | None" = _pb.field(4, "message", optional=True)
+    ref: "SocketRef | None" = _pb.declare(1, "message", optional=True)
+    data: "SocketData | None" = _pb.declare(2, "message", optional=True)
+    local: "Address | None" = _pb.declare(3, "message", optional=True)
+    remote: "Address | None" = _pb.declare(4, "message", optional=True)
     """Not there where a server listens."""
 
-    security: "Security | None" = _pb.field(5, "message", optional=True)
-    remote_name: "str" = _pb.field(6, "string")
+    security: "Security | None" = _pb.declare(5, "message", optional=True)
+    remote_name: "str" = _pb.declare(6, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SocketData(_pb.Message, name="grpc.channelz.v1.SocketData", pool=default_message_pool):
     """What a connection has carried."""
 
-    streams_started: "int" = _pb.field(1, "int64")
-    streams_succeeded: "int" = _pb.field(2, "int64")
+    streams_started: "int" = _pb.declare(1, "int64")
+    streams_succeeded: "int" = _pb.declare(2, "int64")
     """Ended in good order, whatever the status."""
 
-    streams_failed: "int" = _pb.field(3, "int64")
+    streams_failed: "int" = _pb.declare(3, "int64")
     """Were reset or lost."""
 
-    messages_sent: "int" = _pb.field(4, "int64")
-    messages_received: "int" = _pb.field(5, "int64")
-    keep_alives_sent: "int" = _pb.field(6, "int64")
-    last_local_stream_created_timestamp: "datetime.datetime | None" = _pb.field(
+    messages_sent: "int" = _pb.declare(4, "int64")
+    messages_received: "int" = _pb.declare(5, "int64")
+    keep_alives_sent: "int" = _pb.declare(6, "int64")
+    last_local_stream_created_timestamp: "datetime.datetime | None" = _pb.declare(
         7, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    last_remote_stream_created_timestamp: "datetime.datetime | None" = _pb.field(
+    last_remote_stream_created_timestamp: "datetime.datetime | None" = _pb.declare(
         8, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    last_message_sent_timestamp: "datetime.datetime | None" = _pb.field(
+    last_message_sent_timestamp: "datetime.datetime | None" = _pb.declare(
         9, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    last_message_received_timestamp: "datetime.datetime | None" = _pb.field(
+    last_message_received_timestamp: "datetime.datetime | None" = _pb.declare(
         10, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    local_flow_control_window: "int | None" = _pb.field(
+    local_flow_control_window: "int | None" = _pb.declare(
         11, "message", unwrap=lambda: google_protobuf.Int64Value, optional=True
     )
     """Bytes that this end may send now, on the connection."""
 
-    remote_flow_control_window: "int | None" = _pb.field(
+    remote_flow_control_window: "int | None" = _pb.declare(
         12, "message", unwrap=lambda: google_protobuf.Int64Value, optional=True
     )
     """Bytes that the other end may send now, on the connection."""
 
-    option: "list[SocketOption]" = _pb.field(13, "message", repeated=True)
-    received_goaway_error: "int | None" = _pb.field(
+    option: "list[SocketOption]" = _pb.declare(13, "message", repeated=True)
+    received_goaway_error: "int | None" = _pb.declare(
         14, "message", unwrap=lambda: google_protobuf.UInt32Value, optional=True
     )
     """The error code of the last GOAWAY that came."""
 
-    peer_max_concurrent_streams: "int" = _pb.field(15, "uint32")
+    peer_max_concurrent_streams: "int" = _pb.declare(15, "uint32")
     """How many calls the other end takes at a time."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SocketOption(_pb.Message, name="grpc.channelz.v1.SocketOption", pool=default_message_pool):
-    name: "str" = _pb.field(1, "string")
-    value: "str" = _pb.field(2, "string")
-    additional: "google_protobuf.Any | None" = _pb.field(3, "message", optional=True)
+    name: "str" = _pb.declare(1, "string")
+    value: "str" = _pb.declare(2, "string")
+    additional: "google_protobuf.Any | None" = _pb.declare(3, "message", optional=True)
     """More than the text says: one of the messages below."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SocketOptionLinger(_pb.Message, name="grpc.channelz.v1.SocketOptionLinger", pool=default_message_pool):
     """SO_LINGER."""
 
-    active: "bool" = _pb.field(1, "bool")
-    duration: "datetime.timedelta | None" = _pb.field(
+    active: "bool" = _pb.declare(1, "bool")
+    duration: "datetime.timedelta | None" = _pb.declare(
         2, "message", unwrap=lambda: google_protobuf.Duration, optional=True
     )
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SocketOptionTcpInfo(_pb.Message, name="grpc.channelz.v1.SocketOptionTcpInfo", pool=default_message_pool):
     """TCP_INFO of Linux."""
 
-    tcpi_state: "int" = _pb.field(1, "uint32")
-    tcpi_ca_state: "int" = _pb.field(2, "uint32")
-    tcpi_retransmits: "int" = _pb.field(3, "uint32")
-    tcpi_probes: "int" = _pb.field(4, "uint32")
-    tcpi_backoff: "int" = _pb.field(5, "uint32")
-    tcpi_options: "int" = _pb.field(6, "uint32")
-    tcpi_snd_wscale: "int" = _pb.field(7, "uint32")
-    tcpi_rcv_wscale: "int" = _pb.field(8, "uint32")
-    tcpi_rto: "int" = _pb.field(9, "uint32")
-    tcpi_ato: "int" = _pb.field(10, "uint32")
-    tcpi_snd_mss: "int" = _pb.field(11, "uint32")
-    tcpi_rcv_mss: "int" = _pb.field(12, "uint32")
-    tcpi_unacked: "int" = _pb.field(13, "uint32")
-    tcpi_sacked: "int" = _pb.field(14, "uint32")
-    tcpi_lost: "int" = _pb.field(15, "uint32")
-    tcpi_retrans: "int" = _pb.field(16, "uint32")
-    tcpi_fackets: "int" = _pb.field(17, "uint32")
-    tcpi_last_data_sent: "int" = _pb.field(18, "uint32")
-    tcpi_last_ack_sent: "int" = _pb.field(19, "uint32")
-    tcpi_last_data_recv: "int" = _pb.field(20, "uint32")
-    tcpi_last_ack_recv: "int" = _pb.field(21, "uint32")
-    tcpi_pmtu: "int" = _pb.field(22, "uint32")
-    tcpi_rcv_ssthresh: "int" = _pb.field(23, "uint32")
-    tcpi_rtt: "int" = _pb.field(24, "uint32")
-    tcpi_rttvar: "int" = _pb.field(25, "uint32")
-    tcpi_snd_ssthresh: "int" = _pb.field(26, "uint32")
-    tcpi_snd_cwnd: "int" = _pb.field(27, "uint32")
-    tcpi_advmss: "int" = _pb.field(28, "uint32")
-    tcpi_reordering: "int" = _pb.field(29, "uint32")
+    tcpi_state: "int" = _pb.declare(1, "uint32")
+    tcpi_ca_state: "int" = _pb.declare(2, "uint32")
+    tcpi_retransmits: "int" = _pb.declare(3, "uint32")
+    tcpi_probes: "int" = _pb.declare(4, "uint32")
+    tcpi_backoff: "int" = _pb.declare(5, "uint32")
+    tcpi_options: "int" = _pb.declare(6, "uint32")
+    tcpi_snd_wscale: "int" = _pb.declare(7, "uint32")
+    tcpi_rcv_wscale: "int" = _pb.declare(8, "uint32")
+    tcpi_rto: "int" = _pb.declare(9, "uint32")
+    tcpi_ato: "int" = _pb.declare(10, "uint32")
+    tcpi_snd_mss: "int" = _pb.declare(11, "uint32")
+    tcpi_rcv_mss: "int" = _pb.declare(12, "uint32")
+    tcpi_unacked: "int" = _pb.declare(13, "uint32")
+    tcpi_sacked: "int" = _pb.declare(14, "uint32")
+    tcpi_lost: "int" = _pb.declare(15, "uint32")
+    tcpi_retrans: "int" = _pb.declare(16, "uint32")
+    tcpi_fackets: "int" = _pb.declare(17, "uint32")
+    tcpi_last_data_sent: "int" = _pb.declare(18, "uint32")
+    tcpi_last_ack_sent: "int" = _pb.declare(19, "uint32")
+    tcpi_last_data_recv: "int" = _pb.declare(20, "uint32")
+    tcpi_last_ack_recv: "int" = _pb.declare(21, "uint32")
+    tcpi_pmtu: "int" = _pb.declare(22, "uint32")
+    tcpi_rcv_ssthresh: "int" = _pb.declare(23, "uint32")
+    tcpi_rtt: "int" = _pb.declare(24, "uint32")
+    tcpi_rttvar: "int" = _pb.declare(25, "uint32")
+    tcpi_snd_ssthresh: "int" = _pb.declare(26, "uint32")
+    tcpi_snd_cwnd: "int" = _pb.declare(27, "uint32")
+    tcpi_advmss: "int" = _pb.declare(28, "uint32")
+    tcpi_reordering: "int" = _pb.declare(29, "uint32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SocketOptionTimeout(_pb.Message, name="grpc.channelz.v1.SocketOptionTimeout", pool=default_message_pool):
     """SO_RCVTIMEO and SO_SNDTIMEO."""
 
-    duration: "datetime.timedelta | None" = _pb.field(
+    duration: "datetime.timedelta | None" = _pb.declare(
         1, "message", unwrap=lambda: google_protobuf.Duration, optional=True
     )
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SocketRef(_pb.Message, name="grpc.channelz.v1.SocketRef", pool=default_message_pool):
-    socket_id: "int" = _pb.field(3, "int64")
-    name: "str" = _pb.field(4, "string")
+    socket_id: "int" = _pb.declare(3, "int64")
+    name: "str" = _pb.declare(4, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Subchannel(_pb.Message, name="grpc.channelz.v1.Subchannel", pool=default_message_pool):
     """What a channel has for one of its servers."""
 
-    ref: "SubchannelRef | None" = _pb.field(1, "message", optional=True)
-    data: "ChannelData | None" = _pb.field(2, "message", optional=True)
-    channel_ref: "list[ChannelRef]" = _pb.field(3, "message", repeated=True)
+    ref: "SubchannelRef | None" = _pb.declare(1, "message", optional=True)
+    data: "ChannelData | None" = _pb.declare(2, "message", optional=True)
+    channel_ref: "list[ChannelRef]" = _pb.declare(3, "message", repeated=True)
     """Of these three at most one has anything in it."""
 
-    subchannel_ref: "list[SubchannelRef]" = _pb.field(4, "message", repeated=True)
-    socket_ref: "list[SocketRef]" = _pb.field(5, "message", repeated=True)
+    subchannel_ref: "list[SubchannelRef]" = _pb.declare(4, "message", repeated=True)
+    socket_ref: "list[SocketRef]" = _pb.declare(5, "message", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class SubchannelRef(_pb.Message, name="grpc.channelz.v1.SubchannelRef", pool=default_message_pool):
-    subchannel_id: "int" = _pb.field(7, "int64")
-    name: "str" = _pb.field(8, "string")
+    subchannel_id: "int" = _pb.declare(7, "int64")
+    name: "str" = _pb.declare(8, "string")
 
 
 from ....google import protobuf as google_protobuf

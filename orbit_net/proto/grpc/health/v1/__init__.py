@@ -2,8 +2,6 @@
 # This file has been @generated
 # sources: grpc/health/v1/health.proto
 
-from dataclasses import dataclass
-
 import betterproto2
 from orbit_net import message as _pb
 
@@ -36,34 +34,34 @@ class HealthCheckResponseServingStatus(_pb.Enum):
     """No such service is registered; only Watch says this."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthCheckRequest(_pb.Message, name="grpc.health.v1.HealthCheckRequest", pool=default_message_pool):
     """Names the service that is asked about."""
 
-    service: "str" = _pb.field(1, "string")
+    service: "str" = _pb.declare(1, "string")
     """The full name of a service; empty means the server as a whole."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthCheckResponse(_pb.Message, name="grpc.health.v1.HealthCheckResponse", pool=default_message_pool):
     """The state of a service."""
 
-    status: "HealthCheckResponseServingStatus" = _pb.field(
+    status: "HealthCheckResponseServingStatus" = _pb.declare(
         1, "enum", default_factory=lambda: HealthCheckResponseServingStatus(0)
     )
     """The state now."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthListRequest(_pb.Message, name="grpc.health.v1.HealthListRequest", pool=default_message_pool):
     """Asks for the states of all services."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class HealthListResponse(_pb.Message, name="grpc.health.v1.HealthListResponse", pool=default_message_pool):
     """The states of all services."""
 
-    statuses: "dict[str, HealthCheckResponse]" = _pb.field(
+    statuses: "dict[str, HealthCheckResponse]" = _pb.declare(
         1, "map", map_meta=betterproto2.map_meta("string", "message")
     )
     """From the full name of each service to its state; the server as a whole has the empty name."""

@@ -3,7 +3,6 @@
 # sources: grpc/reflection/v1/reflection.proto
 
 import typing
-from dataclasses import dataclass
 
 from orbit_net import message as _pb
 
@@ -21,60 +20,60 @@ __all__ = [
 ]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ErrorResponse(_pb.Message, name="grpc.reflection.v1.ErrorResponse", pool=default_message_pool):
     """Why there is no answer."""
 
-    error_code: "int" = _pb.field(1, "int32")
+    error_code: "int" = _pb.declare(1, "int32")
     """A status code of gRPC."""
 
-    error_message: "str" = _pb.field(2, "string")
+    error_message: "str" = _pb.declare(2, "string")
     """What is wrong."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ExtensionNumberResponse(
     _pb.Message, name="grpc.reflection.v1.ExtensionNumberResponse", pool=default_message_pool
 ):
     """Numbers of extensions."""
 
-    base_type_name: "str" = _pb.field(1, "string")
+    base_type_name: "str" = _pb.declare(1, "string")
     """The full name of the message that is extended."""
 
-    extension_number: "list[int]" = _pb.field(2, "int32", repeated=True)
+    extension_number: "list[int]" = _pb.declare(2, "int32", repeated=True)
     """The numbers."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ExtensionRequest(_pb.Message, name="grpc.reflection.v1.ExtensionRequest", pool=default_message_pool):
     """Names an extension."""
 
-    containing_type: "str" = _pb.field(1, "string")
+    containing_type: "str" = _pb.declare(1, "string")
     """The full name of the message that is extended."""
 
-    extension_number: "int" = _pb.field(2, "int32")
+    extension_number: "int" = _pb.declare(2, "int32")
     """The number of the extension's field."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class FileDescriptorResponse(_pb.Message, name="grpc.reflection.v1.FileDescriptorResponse", pool=default_message_pool):
     """Files."""
 
-    file_descriptor_proto: "list[bytes]" = _pb.field(1, "bytes", repeated=True)
+    file_descriptor_proto: "list[bytes]" = _pb.declare(1, "bytes", repeated=True)
     """Each a serialized google.protobuf.FileDescriptorProto: the file that was asked for, then those of its imports, direct
     or not, that this call has not told yet.
     """
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListServiceResponse(_pb.Message, name="grpc.reflection.v1.ListServiceResponse", pool=default_message_pool):
     """All services."""
 
-    service: "list[ServiceResponse]" = _pb.field(1, "message", repeated=True)
+    service: "list[ServiceResponse]" = _pb.declare(1, "message", repeated=True)
     """One by one."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ServerReflectionRequest(
     _pb.Message, name="grpc.reflection.v1.ServerReflectionRequest", pool=default_message_pool
 ):
@@ -84,26 +83,26 @@ class ServerReflectionRequest(
         - message_request: What is asked.
     """
 
-    host: "str" = _pb.field(1, "string")
+    host: "str" = _pb.declare(1, "string")
     """The host that the caller means."""
 
-    file_by_filename: "str | None" = _pb.field(3, "string", optional=True, group="message_request")
+    file_by_filename: "str | None" = _pb.declare(3, "string", optional=True, group="message_request")
     """The file of this name, as an import names it."""
 
-    file_containing_symbol: "str | None" = _pb.field(4, "string", optional=True, group="message_request")
+    file_containing_symbol: "str | None" = _pb.declare(4, "string", optional=True, group="message_request")
     """The file that defines this full name: of a message, a field, a oneof, an enum, one of its values, an extension, a
     service or a method; for example package.Message.field.
     """
 
-    file_containing_extension: "ExtensionRequest | None" = _pb.field(
+    file_containing_extension: "ExtensionRequest | None" = _pb.declare(
         5, "message", optional=True, group="message_request"
     )
     """The file that defines an extension."""
 
-    all_extension_numbers_of_type: "str | None" = _pb.field(6, "string", optional=True, group="message_request")
+    all_extension_numbers_of_type: "str | None" = _pb.declare(6, "string", optional=True, group="message_request")
     """The numbers of all extensions of a message, by its full name."""
 
-    list_services: "str | None" = _pb.field(7, "string", optional=True, group="message_request")
+    list_services: "str | None" = _pb.declare(7, "string", optional=True, group="message_request")
     """The full names of all services, whatever the text is."""
 
     if typing.TYPE_CHECKING:
@@ -117,7 +116,7 @@ class ServerReflectionRequest(
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ServerReflectionResponse(
     _pb.Message, name="grpc.reflection.v1.ServerReflectionResponse", pool=default_message_pool
 ):
@@ -127,28 +126,28 @@ class ServerReflectionResponse(
         - message_response: What is answered.
     """
 
-    valid_host: "str" = _pb.field(1, "string")
+    valid_host: "str" = _pb.declare(1, "string")
     """The host that was meant."""
 
-    original_request: "ServerReflectionRequest | None" = _pb.field(2, "message", optional=True)
+    original_request: "ServerReflectionRequest | None" = _pb.declare(2, "message", optional=True)
     """The question."""
 
-    file_descriptor_response: "FileDescriptorResponse | None" = _pb.field(
+    file_descriptor_response: "FileDescriptorResponse | None" = _pb.declare(
         4, "message", optional=True, group="message_response"
     )
     """To the three questions for a file."""
 
-    all_extension_numbers_response: "ExtensionNumberResponse | None" = _pb.field(
+    all_extension_numbers_response: "ExtensionNumberResponse | None" = _pb.declare(
         5, "message", optional=True, group="message_response"
     )
     """To the question for the numbers of extensions."""
 
-    list_services_response: "ListServiceResponse | None" = _pb.field(
+    list_services_response: "ListServiceResponse | None" = _pb.declare(
         6, "message", optional=True, group="message_response"
     )
     """To the question for services."""
 
-    error_response: "ErrorResponse | None" = _pb.field(7, "message", optional=True, group="message_response")
+    error_response: "ErrorResponse | None" = _pb.declare(7, "message", optional=True, group="message_response")
     """To a question that has no answer."""
 
     if typing.TYPE_CHECKING:
@@ -158,9 +157,9 @@ class ServerReflectionResponse(
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ServiceResponse(_pb.Message, name="grpc.reflection.v1.ServiceResponse", pool=default_message_pool):
     """One service."""
 
-    name: "str" = _pb.field(1, "string")
+    name: "str" = _pb.declare(1, "string")
     """Its full name, with the package."""

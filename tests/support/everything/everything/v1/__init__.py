@@ -4,7 +4,6 @@
 
 import datetime
 import typing
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -31,53 +30,53 @@ class Colour(_pb.Enum):
     BELOW = -1
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Empty(_pb.Message, name="everything.v1.Empty", pool=default_message_pool):
     pass
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Everything(_pb.Message, name="everything.v1.Everything", pool=default_message_pool):
     """Oneofs:
         - choice
     """
 
-    scalars: "Scalars | None" = _pb.field(1, "message", optional=True)
-    presence: "Presence | None" = _pb.field(2, "message", optional=True)
-    lists: "Lists | None" = _pb.field(3, "message", optional=True)
-    maps: "Maps | None" = _pb.field(4, "message", optional=True)
-    known: "WellKnown | None" = _pb.field(5, "message", optional=True)
-    inside: "Everything | None" = _pb.field(6, "message", optional=True)
-    many: "list[Everything]" = _pb.field(7, "message", repeated=True)
-    number: "int | None" = _pb.field(8, "int32", optional=True, group="choice")
-    text: "str | None" = _pb.field(9, "string", optional=True, group="choice")
-    scalars_choice: "Scalars | None" = _pb.field(10, "message", optional=True, group="choice")
-    self: "Everything | None" = _pb.field(11, "message", optional=True, group="choice")
-    at: "datetime.datetime | None" = _pb.field(
+    scalars: "Scalars | None" = _pb.declare(1, "message", optional=True)
+    presence: "Presence | None" = _pb.declare(2, "message", optional=True)
+    lists: "Lists | None" = _pb.declare(3, "message", optional=True)
+    maps: "Maps | None" = _pb.declare(4, "message", optional=True)
+    known: "WellKnown | None" = _pb.declare(5, "message", optional=True)
+    inside: "Everything | None" = _pb.declare(6, "message", optional=True)
+    many: "list[Everything]" = _pb.declare(7, "message", repeated=True)
+    number: "int | None" = _pb.declare(8, "int32", optional=True, group="choice")
+    text: "str | None" = _pb.declare(9, "string", optional=True, group="choice")
+    scalars_choice: "Scalars | None" = _pb.declare(10, "message", optional=True, group="choice")
+    self: "Everything | None" = _pb.declare(11, "message", optional=True, group="choice")
+    at: "datetime.datetime | None" = _pb.declare(
         12, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True, group="choice"
     )
-    colour_choice: "Colour | None" = _pb.field(13, "enum", optional=True, group="choice")
-    flag: "bool | None" = _pb.field(14, "bool", optional=True, group="choice")
-    real: "float | None" = _pb.field(15, "double", optional=True, group="choice")
-    value: "int" = _pb.field(100, "int32")
+    colour_choice: "Colour | None" = _pb.declare(13, "enum", optional=True, group="choice")
+    flag: "bool | None" = _pb.declare(14, "bool", optional=True, group="choice")
+    real: "float | None" = _pb.declare(15, "double", optional=True, group="choice")
+    value: "int" = _pb.declare(100, "int32")
     """The names of the functions' own variables, and of Python."""
 
-    data: "str" = _pb.field(101, "string")
-    position: "bytes" = _pb.field(102, "bytes")
-    end: "int" = _pb.field(103, "int32")
-    message: "int" = _pb.field(104, "int32")
-    unknown: "int" = _pb.field(105, "int32")
-    parts: "int" = _pb.field(106, "int32")
-    state: "int" = _pb.field(107, "int32")
-    class_: "int" = _pb.field(108, "int32", name="class")
-    depth: "int" = _pb.field(109, "int32")
-    encode: "int" = _pb.field(110, "int32")
-    decode: "int" = _pb.field(111, "int32")
-    far: "int" = _pb.field(2047, "int32")
+    data: "str" = _pb.declare(101, "string")
+    position: "bytes" = _pb.declare(102, "bytes")
+    end: "int" = _pb.declare(103, "int32")
+    message: "int" = _pb.declare(104, "int32")
+    unknown: "int" = _pb.declare(105, "int32")
+    parts: "int" = _pb.declare(106, "int32")
+    state: "int" = _pb.declare(107, "int32")
+    class_: "int" = _pb.declare(108, "int32", name="class")
+    depth: "int" = _pb.declare(109, "int32")
+    encode: "int" = _pb.declare(110, "int32")
+    decode: "int" = _pb.declare(111, "int32")
+    far: "int" = _pb.declare(2047, "int32")
     """Numbers whose tags take up to five bytes."""
 
-    farther: "Scalars | None" = _pb.field(2048, "message", optional=True)
-    farthest: "str" = _pb.field(536870911, "string")
+    farther: "Scalars | None" = _pb.declare(2048, "message", optional=True)
+    farthest: "str" = _pb.declare(536870911, "string")
 
     if typing.TYPE_CHECKING:
 
@@ -86,130 +85,132 @@ class Everything(_pb.Message, name="everything.v1.Everything", pool=default_mess
         ] | None: ...
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Lists(_pb.Message, name="everything.v1.Lists", pool=default_message_pool):
-    a_double: "list[float]" = _pb.field(1, "double", repeated=True)
-    a_float: "list[float]" = _pb.field(2, "float", repeated=True)
-    an_int32: "list[int]" = _pb.field(3, "int32", repeated=True)
-    an_int64: "list[int]" = _pb.field(4, "int64", repeated=True)
-    a_uint32: "list[int]" = _pb.field(5, "uint32", repeated=True)
-    a_uint64: "list[int]" = _pb.field(6, "uint64", repeated=True)
-    a_sint32: "list[int]" = _pb.field(7, "sint32", repeated=True)
-    a_sint64: "list[int]" = _pb.field(8, "sint64", repeated=True)
-    a_fixed32: "list[int]" = _pb.field(9, "fixed32", repeated=True)
-    a_fixed64: "list[int]" = _pb.field(10, "fixed64", repeated=True)
-    a_sfixed32: "list[int]" = _pb.field(11, "sfixed32", repeated=True)
-    a_sfixed64: "list[int]" = _pb.field(12, "sfixed64", repeated=True)
-    a_bool: "list[bool]" = _pb.field(13, "bool", repeated=True)
-    a_string: "list[str]" = _pb.field(14, "string", repeated=True)
-    some_bytes: "list[bytes]" = _pb.field(15, "bytes", repeated=True)
-    colour: "list[Colour]" = _pb.field(16, "enum", repeated=True)
-    scalars: "list[Scalars]" = _pb.field(17, "message", repeated=True)
-    instants: "list[datetime.datetime]" = _pb.field(
+    a_double: "list[float]" = _pb.declare(1, "double", repeated=True)
+    a_float: "list[float]" = _pb.declare(2, "float", repeated=True)
+    an_int32: "list[int]" = _pb.declare(3, "int32", repeated=True)
+    an_int64: "list[int]" = _pb.declare(4, "int64", repeated=True)
+    a_uint32: "list[int]" = _pb.declare(5, "uint32", repeated=True)
+    a_uint64: "list[int]" = _pb.declare(6, "uint64", repeated=True)
+    a_sint32: "list[int]" = _pb.declare(7, "sint32", repeated=True)
+    a_sint64: "list[int]" = _pb.declare(8, "sint64", repeated=True)
+    a_fixed32: "list[int]" = _pb.declare(9, "fixed32", repeated=True)
+    a_fixed64: "list[int]" = _pb.declare(10, "fixed64", repeated=True)
+    a_sfixed32: "list[int]" = _pb.declare(11, "sfixed32", repeated=True)
+    a_sfixed64: "list[int]" = _pb.declare(12, "sfixed64", repeated=True)
+    a_bool: "list[bool]" = _pb.declare(13, "bool", repeated=True)
+    a_string: "list[str]" = _pb.declare(14, "string", repeated=True)
+    some_bytes: "list[bytes]" = _pb.declare(15, "bytes", repeated=True)
+    colour: "list[Colour]" = _pb.declare(16, "enum", repeated=True)
+    scalars: "list[Scalars]" = _pb.declare(17, "message", repeated=True)
+    instants: "list[datetime.datetime]" = _pb.declare(
         18, "message", unwrap=lambda: google_protobuf.Timestamp, repeated=True
     )
-    maybe: "list[str]" = _pb.field(19, "message", unwrap=lambda: google_protobuf.StringValue, repeated=True)
+    maybe: "list[str]" = _pb.declare(19, "message", unwrap=lambda: google_protobuf.StringValue, repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Maps(_pb.Message, name="everything.v1.Maps", pool=default_message_pool):
-    a: "dict[int, float]" = _pb.field(1, "map", map_meta=betterproto2.map_meta("int32", "double"))
-    b: "dict[int, float]" = _pb.field(2, "map", map_meta=betterproto2.map_meta("int64", "float"))
-    c: "dict[int, int]" = _pb.field(3, "map", map_meta=betterproto2.map_meta("uint32", "int32"))
-    d: "dict[int, int]" = _pb.field(4, "map", map_meta=betterproto2.map_meta("uint64", "int64"))
-    e: "dict[int, int]" = _pb.field(5, "map", map_meta=betterproto2.map_meta("sint32", "uint32"))
-    f: "dict[int, int]" = _pb.field(6, "map", map_meta=betterproto2.map_meta("sint64", "uint64"))
-    g: "dict[int, int]" = _pb.field(7, "map", map_meta=betterproto2.map_meta("fixed32", "sint32"))
-    h: "dict[int, int]" = _pb.field(8, "map", map_meta=betterproto2.map_meta("fixed64", "sint64"))
-    i: "dict[int, bytes]" = _pb.field(9, "map", map_meta=betterproto2.map_meta("sfixed32", "bytes"))
-    j: "dict[int, bool]" = _pb.field(10, "map", map_meta=betterproto2.map_meta("sfixed64", "bool"))
-    k: "dict[bool, str]" = _pb.field(11, "map", map_meta=betterproto2.map_meta("bool", "string"))
-    l: "dict[str, Colour]" = _pb.field(12, "map", map_meta=betterproto2.map_meta("string", "enum"))
-    m: "dict[str, Scalars]" = _pb.field(13, "map", map_meta=betterproto2.map_meta("string", "message"))
-    n: "dict[str, Everything]" = _pb.field(14, "map", map_meta=betterproto2.map_meta("string", "message"))
-    o: "dict[str, datetime.timedelta]" = _pb.field(
+    a: "dict[int, float]" = _pb.declare(1, "map", map_meta=betterproto2.map_meta("int32", "double"))
+    b: "dict[int, float]" = _pb.declare(2, "map", map_meta=betterproto2.map_meta("int64", "float"))
+    c: "dict[int, int]" = _pb.declare(3, "map", map_meta=betterproto2.map_meta("uint32", "int32"))
+    d: "dict[int, int]" = _pb.declare(4, "map", map_meta=betterproto2.map_meta("uint64", "int64"))
+    e: "dict[int, int]" = _pb.declare(5, "map", map_meta=betterproto2.map_meta("sint32", "uint32"))
+    f: "dict[int, int]" = _pb.declare(6, "map", map_meta=betterproto2.map_meta("sint64", "uint64"))
+    g: "dict[int, int]" = _pb.declare(7, "map", map_meta=betterproto2.map_meta("fixed32", "sint32"))
+    h: "dict[int, int]" = _pb.declare(8, "map", map_meta=betterproto2.map_meta("fixed64", "sint64"))
+    i: "dict[int, bytes]" = _pb.declare(9, "map", map_meta=betterproto2.map_meta("sfixed32", "bytes"))
+    j: "dict[int, bool]" = _pb.declare(10, "map", map_meta=betterproto2.map_meta("sfixed64", "bool"))
+    k: "dict[bool, str]" = _pb.declare(11, "map", map_meta=betterproto2.map_meta("bool", "string"))
+    l: "dict[str, Colour]" = _pb.declare(12, "map", map_meta=betterproto2.map_meta("string", "enum"))
+    m: "dict[str, Scalars]" = _pb.declare(13, "map", map_meta=betterproto2.map_meta("string", "message"))
+    n: "dict[str, Everything]" = _pb.declare(14, "map", map_meta=betterproto2.map_meta("string", "message"))
+    o: "dict[str, datetime.timedelta]" = _pb.declare(
         15, "map", map_meta=betterproto2.map_meta("string", "message", unwrap_2=lambda: google_protobuf.Duration)
     )
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Message(_pb.Message, name="everything.v1.Message", pool=default_message_pool):
     """Has the names of what is imported into generated code, and of Python."""
 
-    lambda_: "int" = _pb.field(1, "int32", name="lambda")
-    self: "Message | None" = _pb.field(2, "message", optional=True)
+    lambda_: "int" = _pb.declare(1, "int32", name="lambda")
+    self: "Message | None" = _pb.declare(2, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Presence(_pb.Message, name="everything.v1.Presence", pool=default_message_pool):
-    a_double: "float | None" = _pb.field(1, "double", optional=True)
-    a_float: "float | None" = _pb.field(2, "float", optional=True)
-    an_int32: "int | None" = _pb.field(3, "int32", optional=True)
-    an_int64: "int | None" = _pb.field(4, "int64", optional=True)
-    a_uint32: "int | None" = _pb.field(5, "uint32", optional=True)
-    a_uint64: "int | None" = _pb.field(6, "uint64", optional=True)
-    a_sint32: "int | None" = _pb.field(7, "sint32", optional=True)
-    a_sint64: "int | None" = _pb.field(8, "sint64", optional=True)
-    a_fixed32: "int | None" = _pb.field(9, "fixed32", optional=True)
-    a_fixed64: "int | None" = _pb.field(10, "fixed64", optional=True)
-    a_sfixed32: "int | None" = _pb.field(11, "sfixed32", optional=True)
-    a_sfixed64: "int | None" = _pb.field(12, "sfixed64", optional=True)
-    a_bool: "bool | None" = _pb.field(13, "bool", optional=True)
-    a_string: "str | None" = _pb.field(14, "string", optional=True)
-    some_bytes: "bytes | None" = _pb.field(15, "bytes", optional=True)
-    colour: "Colour | None" = _pb.field(16, "enum", optional=True)
-    scalars: "Scalars | None" = _pb.field(17, "message", optional=True)
+    a_double: "float | None" = _pb.declare(1, "double", optional=True)
+    a_float: "float | None" = _pb.declare(2, "float", optional=True)
+    an_int32: "int | None" = _pb.declare(3, "int32", optional=True)
+    an_int64: "int | None" = _pb.declare(4, "int64", optional=True)
+    a_uint32: "int | None" = _pb.declare(5, "uint32", optional=True)
+    a_uint64: "int | None" = _pb.declare(6, "uint64", optional=True)
+    a_sint32: "int | None" = _pb.declare(7, "sint32", optional=True)
+    a_sint64: "int | None" = _pb.declare(8, "sint64", optional=True)
+    a_fixed32: "int | None" = _pb.declare(9, "fixed32", optional=True)
+    a_fixed64: "int | None" = _pb.declare(10, "fixed64", optional=True)
+    a_sfixed32: "int | None" = _pb.declare(11, "sfixed32", optional=True)
+    a_sfixed64: "int | None" = _pb.declare(12, "sfixed64", optional=True)
+    a_bool: "bool | None" = _pb.declare(13, "bool", optional=True)
+    a_string: "str | None" = _pb.declare(14, "string", optional=True)
+    some_bytes: "bytes | None" = _pb.declare(15, "bytes", optional=True)
+    colour: "Colour | None" = _pb.declare(16, "enum", optional=True)
+    scalars: "Scalars | None" = _pb.declare(17, "message", optional=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Scalars(_pb.Message, name="everything.v1.Scalars", pool=default_message_pool):
-    a_double: "float" = _pb.field(1, "double")
-    a_float: "float" = _pb.field(2, "float")
-    an_int32: "int" = _pb.field(3, "int32")
-    an_int64: "int" = _pb.field(4, "int64")
-    a_uint32: "int" = _pb.field(5, "uint32")
-    a_uint64: "int" = _pb.field(6, "uint64")
-    a_sint32: "int" = _pb.field(7, "sint32")
-    a_sint64: "int" = _pb.field(8, "sint64")
-    a_fixed32: "int" = _pb.field(9, "fixed32")
-    a_fixed64: "int" = _pb.field(10, "fixed64")
-    a_sfixed32: "int" = _pb.field(11, "sfixed32")
-    a_sfixed64: "int" = _pb.field(12, "sfixed64")
-    a_bool: "bool" = _pb.field(13, "bool")
-    a_string: "str" = _pb.field(14, "string")
-    some_bytes: "bytes" = _pb.field(15, "bytes")
-    colour: "Colour" = _pb.field(16, "enum", default_factory=lambda: Colour(0))
+    a_double: "float" = _pb.declare(1, "double")
+    a_float: "float" = _pb.declare(2, "float")
+    an_int32: "int" = _pb.declare(3, "int32")
+    an_int64: "int" = _pb.declare(4, "int64")
+    a_uint32: "int" = _pb.declare(5, "uint32")
+    a_uint64: "int" = _pb.declare(6, "uint64")
+    a_sint32: "int" = _pb.declare(7, "sint32")
+    a_sint64: "int" = _pb.declare(8, "sint64")
+    a_fixed32: "int" = _pb.declare(9, "fixed32")
+    a_fixed64: "int" = _pb.declare(10, "fixed64")
+    a_sfixed32: "int" = _pb.declare(11, "sfixed32")
+    a_sfixed64: "int" = _pb.declare(12, "sfixed64")
+    a_bool: "bool" = _pb.declare(13, "bool")
+    a_string: "str" = _pb.declare(14, "string")
+    some_bytes: "bytes" = _pb.declare(15, "bytes")
+    colour: "Colour" = _pb.declare(16, "enum", default_factory=lambda: Colour(0))
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Unpacked(_pb.Message, name="everything.v1.Unpacked", pool=default_message_pool):
     """betterproto2 itself would write them packed."""
 
-    loose: "list[int]" = _pb.field(20, "int32", repeated=True, packed=False)
-    signs: "list[int]" = _pb.field(21, "sint64", repeated=True, packed=False)
-    doubles: "list[float]" = _pb.field(22, "double", repeated=True, packed=False)
-    flags: "list[bool]" = _pb.field(23, "bool", repeated=True, packed=False)
-    colours: "list[Colour]" = _pb.field(24, "enum", repeated=True, packed=False)
+    loose: "list[int]" = _pb.declare(20, "int32", repeated=True, packed=False)
+    signs: "list[int]" = _pb.declare(21, "sint64", repeated=True, packed=False)
+    doubles: "list[float]" = _pb.declare(22, "double", repeated=True, packed=False)
+    flags: "list[bool]" = _pb.declare(23, "bool", repeated=True, packed=False)
+    colours: "list[Colour]" = _pb.declare(24, "enum", repeated=True, packed=False)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class WellKnown(_pb.Message, name="everything.v1.WellKnown", pool=default_message_pool):
-    instant: "datetime.datetime | None" = _pb.field(
+    instant: "datetime.datetime | None" = _pb.declare(
         1, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    span: "datetime.timedelta | None" = _pb.field(2, "message", unwrap=lambda: google_protobuf.Duration, optional=True)
-    a_double: "float | None" = _pb.field(3, "message", unwrap=lambda: google_protobuf.DoubleValue, optional=True)
-    a_float: "float | None" = _pb.field(4, "message", unwrap=lambda: google_protobuf.FloatValue, optional=True)
-    an_int64: "int | None" = _pb.field(5, "message", unwrap=lambda: google_protobuf.Int64Value, optional=True)
-    a_uint64: "int | None" = _pb.field(6, "message", unwrap=lambda: google_protobuf.UInt64Value, optional=True)
-    an_int32: "int | None" = _pb.field(7, "message", unwrap=lambda: google_protobuf.Int32Value, optional=True)
-    a_uint32: "int | None" = _pb.field(8, "message", unwrap=lambda: google_protobuf.UInt32Value, optional=True)
-    a_bool: "bool | None" = _pb.field(9, "message", unwrap=lambda: google_protobuf.BoolValue, optional=True)
-    a_string: "str | None" = _pb.field(10, "message", unwrap=lambda: google_protobuf.StringValue, optional=True)
-    some_bytes: "bytes | None" = _pb.field(11, "message", unwrap=lambda: google_protobuf.BytesValue, optional=True)
-    struct: "google_protobuf.Struct | None" = _pb.field(12, "message", optional=True)
-    any: "google_protobuf.Any | None" = _pb.field(13, "message", optional=True)
-    list: "google_protobuf.ListValue | None" = _pb.field(14, "message", optional=True)
+    span: "datetime.timedelta | None" = _pb.declare(
+        2, "message", unwrap=lambda: google_protobuf.Duration, optional=True
+    )
+    a_double: "float | None" = _pb.declare(3, "message", unwrap=lambda: google_protobuf.DoubleValue, optional=True)
+    a_float: "float | None" = _pb.declare(4, "message", unwrap=lambda: google_protobuf.FloatValue, optional=True)
+    an_int64: "int | None" = _pb.declare(5, "message", unwrap=lambda: google_protobuf.Int64Value, optional=True)
+    a_uint64: "int | None" = _pb.declare(6, "message", unwrap=lambda: google_protobuf.UInt64Value, optional=True)
+    an_int32: "int | None" = _pb.declare(7, "message", unwrap=lambda: google_protobuf.Int32Value, optional=True)
+    a_uint32: "int | None" = _pb.declare(8, "message", unwrap=lambda: google_protobuf.UInt32Value, optional=True)
+    a_bool: "bool | None" = _pb.declare(9, "message", unwrap=lambda: google_protobuf.BoolValue, optional=True)
+    a_string: "str | None" = _pb.declare(10, "message", unwrap=lambda: google_protobuf.StringValue, optional=True)
+    some_bytes: "bytes | None" = _pb.declare(11, "message", unwrap=lambda: google_protobuf.BytesValue, optional=True)
+    struct: "google_protobuf.Struct | None" = _pb.declare(12, "message", optional=True)
+    any: "google_protobuf.Any | None" = _pb.declare(13, "message", optional=True)
+    list: "google_protobuf.ListValue | None" = _pb.declare(14, "message", optional=True)
 
 
 from ...google import protobuf as google_protobuf

@@ -3,7 +3,6 @@
 # sources: google/protobuf/any.proto, google/protobuf/duration.proto, google/protobuf/struct.proto, google/protobuf/timestamp.proto, google/protobuf/wrappers.proto
 
 import typing
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -36,91 +35,91 @@ class NullValue(_pb.Enum):
     NULL_VALUE = 0
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Any(_pb.AnyBase, name="google.protobuf.Any", pool=default_message_pool):
-    type_url: "str" = _pb.field(1, "string")
-    value: "bytes" = _pb.field(2, "bytes")
+    type_url: "str" = _pb.declare(1, "string")
+    value: "bytes" = _pb.declare(2, "bytes")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BoolValue(_pb.WrapperBase[bool], name="google.protobuf.BoolValue", pool=default_message_pool):
-    value: "bool" = _pb.field(1, "bool")
+    value: "bool" = _pb.declare(1, "bool")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BytesValue(_pb.WrapperBase[bytes], name="google.protobuf.BytesValue", pool=default_message_pool):
-    value: "bytes" = _pb.field(1, "bytes")
+    value: "bytes" = _pb.declare(1, "bytes")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class DoubleValue(_pb.WrapperBase[float], name="google.protobuf.DoubleValue", pool=default_message_pool):
-    value: "float" = _pb.field(1, "double")
+    value: "float" = _pb.declare(1, "double")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Duration(_pb.DurationBase, name="google.protobuf.Duration", pool=default_message_pool):
-    seconds: "int" = _pb.field(1, "int64")
-    nanos: "int" = _pb.field(2, "int32")
+    seconds: "int" = _pb.declare(1, "int64")
+    nanos: "int" = _pb.declare(2, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class FloatValue(_pb.WrapperBase[float], name="google.protobuf.FloatValue", pool=default_message_pool):
-    value: "float" = _pb.field(1, "float")
+    value: "float" = _pb.declare(1, "float")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Int32Value(_pb.WrapperBase[int], name="google.protobuf.Int32Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "int32")
+    value: "int" = _pb.declare(1, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Int64Value(_pb.WrapperBase[int], name="google.protobuf.Int64Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "int64")
+    value: "int" = _pb.declare(1, "int64")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class ListValue(_pb.WellKnownBase, name="google.protobuf.ListValue", pool=default_message_pool):
-    values: "list[Value]" = _pb.field(1, "message", repeated=True)
+    values: "list[Value]" = _pb.declare(1, "message", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class StringValue(_pb.WrapperBase[str], name="google.protobuf.StringValue", pool=default_message_pool):
-    value: "str" = _pb.field(1, "string")
+    value: "str" = _pb.declare(1, "string")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Struct(_pb.WellKnownBase, name="google.protobuf.Struct", pool=default_message_pool):
-    fields: "dict[str, Value]" = _pb.field(1, "map", map_meta=betterproto2.map_meta("string", "message"))
+    fields: "dict[str, Value]" = _pb.declare(1, "map", map_meta=betterproto2.map_meta("string", "message"))
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Timestamp(_pb.TimestampBase, name="google.protobuf.Timestamp", pool=default_message_pool):
-    seconds: "int" = _pb.field(1, "int64")
-    nanos: "int" = _pb.field(2, "int32")
+    seconds: "int" = _pb.declare(1, "int64")
+    nanos: "int" = _pb.declare(2, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class UInt32Value(_pb.WrapperBase[int], name="google.protobuf.UInt32Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "uint32")
+    value: "int" = _pb.declare(1, "uint32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class UInt64Value(_pb.WrapperBase[int], name="google.protobuf.UInt64Value", pool=default_message_pool):
-    value: "int" = _pb.field(1, "uint64")
+    value: "int" = _pb.declare(1, "uint64")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Value(_pb.WellKnownBase, name="google.protobuf.Value", pool=default_message_pool):
     """Oneofs:
         - kind
     """
 
-    null_value: "NullValue | None" = _pb.field(1, "enum", optional=True, group="kind")
-    number_value: "float | None" = _pb.field(2, "double", optional=True, group="kind")
-    string_value: "str | None" = _pb.field(3, "string", optional=True, group="kind")
-    bool_value: "bool | None" = _pb.field(4, "bool", optional=True, group="kind")
-    struct_value: "Struct | None" = _pb.field(5, "message", optional=True, group="kind")
-    list_value: "ListValue | None" = _pb.field(6, "message", optional=True, group="kind")
+    null_value: "NullValue | None" = _pb.declare(1, "enum", optional=True, group="kind")
+    number_value: "float | None" = _pb.declare(2, "double", optional=True, group="kind")
+    string_value: "str | None" = _pb.declare(3, "string", optional=True, group="kind")
+    bool_value: "bool | None" = _pb.declare(4, "bool", optional=True, group="kind")
+    struct_value: "Struct | None" = _pb.declare(5, "message", optional=True, group="kind")
+    list_value: "ListValue | None" = _pb.declare(6, "message", optional=True, group="kind")
 
     if typing.TYPE_CHECKING:
 

@@ -2,8 +2,6 @@
 # This file has been @generated
 # sources: google/protobuf/empty.proto, google/protobuf/timestamp.proto
 
-from dataclasses import dataclass
-
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -11,12 +9,12 @@ from ...message_pool import default_message_pool
 __all__ = ["Empty", "Timestamp"]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Empty(_pb.Message, name="google.protobuf.Empty", pool=default_message_pool):
     pass
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Timestamp(_pb.TimestampBase, name="google.protobuf.Timestamp", pool=default_message_pool):
-    seconds: "int" = _pb.field(1, "int64")
-    nanos: "int" = _pb.field(2, "int32")
+    seconds: "int" = _pb.declare(1, "int64")
+    nanos: "int" = _pb.declare(2, "int32")

@@ -3,7 +3,6 @@
 # sources: library.proto
 
 import datetime
-from dataclasses import dataclass
 
 from orbit_net import message as _pb
 
@@ -21,36 +20,36 @@ class Genre(_pb.Enum):
     SCIENCE = 2
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Book(_pb.Message, name="library.v1.Book", pool=default_message_pool):
     """A book in the catalog."""
 
-    id: "int" = _pb.field(1, "int32")
+    id: "int" = _pb.declare(1, "int32")
     """Set by the server."""
 
-    title: "str" = _pb.field(2, "string")
+    title: "str" = _pb.declare(2, "string")
     """Must not be empty."""
 
-    genre: "Genre" = _pb.field(3, "enum", default_factory=lambda: Genre(0))
-    add_time: "datetime.datetime | None" = _pb.field(
+    genre: "Genre" = _pb.declare(3, "enum", default_factory=lambda: Genre(0))
+    add_time: "datetime.datetime | None" = _pb.declare(
         4, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
     """Set by the server."""
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class BookId(_pb.Message, name="library.v1.BookId", pool=default_message_pool):
-    id: "int" = _pb.field(1, "int32")
+    id: "int" = _pb.declare(1, "int32")
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Books(_pb.Message, name="library.v1.Books", pool=default_message_pool):
-    books: "list[Book]" = _pb.field(1, "message", repeated=True)
+    books: "list[Book]" = _pb.declare(1, "message", repeated=True)
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class Filter(_pb.Message, name="library.v1.Filter", pool=default_message_pool):
-    genre: "Genre" = _pb.field(1, "enum", default_factory=lambda: Genre(0))
+    genre: "Genre" = _pb.declare(1, "enum", default_factory=lambda: Genre(0))
     """Only books of this genre. By default, all."""
 
 

@@ -3,7 +3,6 @@
 # sources: xds/data/orca/v3/orca_load_report.proto
 
 import warnings
-from dataclasses import dataclass
 
 import betterproto2
 from orbit_net import message as _pb
@@ -13,35 +12,35 @@ from .....message_pool import default_message_pool
 __all__ = ["OrcaLoadReport"]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class OrcaLoadReport(_pb.Message, name="xds.data.orca.v3.OrcaLoadReport", pool=default_message_pool):
     """How busy a server is, and what a call cost (gRFC A51)."""
 
-    cpu_utilization: "float" = _pb.field(1, "double")
+    cpu_utilization: "float" = _pb.declare(1, "double")
     """The part of the processors that is in use; may be above 1."""
 
-    mem_utilization: "float" = _pb.field(2, "double")
+    mem_utilization: "float" = _pb.declare(2, "double")
     """The part of the memory that is in use, from 0 to 1."""
 
-    rps: "int" = _pb.field(3, "uint64")
+    rps: "int" = _pb.declare(3, "uint64")
     """Calls a second, as a whole number; rps_fractional replaces it."""
 
-    request_cost: "dict[str, float]" = _pb.field(4, "map", map_meta=betterproto2.map_meta("string", "double"))
+    request_cost: "dict[str, float]" = _pb.declare(4, "map", map_meta=betterproto2.map_meta("string", "double"))
     """What the call cost, in units of the application."""
 
-    utilization: "dict[str, float]" = _pb.field(5, "map", map_meta=betterproto2.map_meta("string", "double"))
+    utilization: "dict[str, float]" = _pb.declare(5, "map", map_meta=betterproto2.map_meta("string", "double"))
     """The parts of other resources that are in use, from 0 to 1."""
 
-    rps_fractional: "float" = _pb.field(6, "double")
+    rps_fractional: "float" = _pb.declare(6, "double")
     """Calls a second."""
 
-    eps: "float" = _pb.field(7, "double")
+    eps: "float" = _pb.declare(7, "double")
     """Errors a second."""
 
-    named_metrics: "dict[str, float]" = _pb.field(8, "map", map_meta=betterproto2.map_meta("string", "double"))
+    named_metrics: "dict[str, float]" = _pb.declare(8, "map", map_meta=betterproto2.map_meta("string", "double"))
     """Figures whose meaning only the application knows."""
 
-    application_utilization: "float" = _pb.field(9, "double")
+    application_utilization: "float" = _pb.declare(9, "double")
     """The part that is in use of what the application runs out of first; may be above 1."""
 
     def __post_init__(self) -> None:

@@ -3,7 +3,6 @@
 # sources: xds/service/orca/v3/orca.proto
 
 import datetime
-from dataclasses import dataclass
 
 from orbit_net import message as _pb
 
@@ -12,16 +11,16 @@ from .....message_pool import default_message_pool
 __all__ = ["OrcaLoadReportRequest"]
 
 
-@dataclass(eq=False, repr=False)
+@_pb.dataclass
 class OrcaLoadReportRequest(_pb.Message, name="xds.service.orca.v3.OrcaLoadReportRequest", pool=default_message_pool):
     """How a client wants its reports."""
 
-    report_interval: "datetime.timedelta | None" = _pb.field(
+    report_interval: "datetime.timedelta | None" = _pb.declare(
         1, "message", unwrap=lambda: google_protobuf.Duration, optional=True
     )
     """The time between two reports; the server may have a least one."""
 
-    request_cost_names: "list[str]" = _pb.field(2, "string", repeated=True)
+    request_cost_names: "list[str]" = _pb.declare(2, "string", repeated=True)
     """The costs to tell; all that are known if there is none."""
 
 

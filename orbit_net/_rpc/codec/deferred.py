@@ -1,0 +1,81 @@
+"""Makes a generated message class a dataclass when it is first used, so that a large API is quick to import.
+
+The class itself exists from the start, with its name, its annotations and its place in the pool. The attributes that
+take long to build are descriptors, and reading one replaces them all.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from functools import partial
+from inspect import get_annotations
+from typing import Any, Final
+
+from orbit_net._rpc.codec.oneofs import oneof_attributes
+
+_ADDED: Final = ("__init__", "__match_args__", "__dataclass_params__", "__dataclass_fields__") + (
+    ("__replace__",) if sys.version_info >= (3, 13) else ()
+)
+"""What ``@dataclass(eq=False, repr=False)`` adds to a class, besides a missing docstring."""
+
+
+def defer_dataclass(cls: type) -> None:
+    """Take the declarations of fields from a class, whose bases must have none, and defer the rest."""
+    declared = {name: one for name, one in vars(cls).items() if type(one) is partial}
+    names = [*_ADDED]
+    if cls.__doc__ is None:
+        names.append("__doc__")
+    for name, one in declared.items():
+        delattr(cls, name)
+        if "group" in one.keywords and "__setattr__" not in names:
+            names.append("__setattr__")
+    pending = _Pending(cls, declared, names)
+    for name in names:
+        setattr(cls, name, _Deferred(pending, name))
+
+
+class _Pending:
+    __slots__ = ("_cls", "_declared", "_names", "_results")
+
+    def __init__(self, cls: type, declared: dict[str, partial[Any]], names: list[str]) -> None:
+        self._cls = cls
+        self._declared = declared
+        self._names = names
+        self._results: list[dict[str, Any]] = []
+
+    def complete(self) -> dict[str, Any]:
+        """Give the class its attributes, except those that the program has replaced, and return them."""
+        if not self._results:
+            self._results.append(self._build())  # threads may do so at the same time; all use the first result
+        cls, found = self._cls, self._results[0]
+        for name in sorted(found, key=self._names.__contains__):  # the others first: the methods use them
+            if type(vars(cls).get(name)) is _Deferred or (name not in self._names and name not in vars(cls)):
+                setattr(cls, name, found[name])
+        return found
+
+    def _build(self) -> dict[str, Any]:
+        """Process a stand-in, because other threads must never see the class half done."""
+        cls, fields = self._cls, {name: declare() for name, declare in self._declared.items()}
+        added = oneof_attributes(cls, fields, has_constructor=True)
+        body = {
+            "__annotations__": get_annotations(cls),
+            "__doc__": None if "__doc__" in self._names else cls.__doc__,
+            "__module__": cls.__module__ if cls.__module__ in sys.modules else __name__,
+            "__post_init__": None,
+            "__qualname__": cls.__qualname__,
+        }
+        twin: Any = dataclasses.dataclass(eq=False, repr=False)(type(cls.__name__, (), body | fields | added))
+        return added | {name: getattr(twin, name) for name in self._names}
+
+
+class _Deferred:
+    __slots__ = ("_name", "_pending")
+
+    def __init__(self, pending: _Pending, name: str) -> None:
+        self._pending = pending
+        self._name = name
+
+    def __get__(self, message: object, kind: type | None = None) -> Any:
+        value = self._pending.complete()[self._name]
+        return value.__get__(message, kind) if callable(value) else value
