@@ -199,19 +199,25 @@ class Responder(Hooked, Generic[Reply]):
         """
         if not self._context.timers._is_home():  # noqa: SLF001
             raise LocalProtocolError("send_nowait() must be called in the thread of the server's event loop")
-        offers, senders = self._offers, self._senders
-        queued = self._stream.queued_bytes + (0 if offers is None else offers.size)
-        if self._finished or queued > max_queued or (senders is not None and senders.waiting):
+        if not self._has_room(max_queued):
             return False
         data = self._encode(message)
-        if not self._hooks.sees_messages:
+        if self._hooks.sees_messages:
+            self._offer(message, data, compress)
+        else:
             self._queue(data, compress)
-            return True
-        if offers is None:
-            offers = self._offers = Offers(self._send_through_hooks, self._fail_offers)
-            self._senders = senders or Senders()
-        offers.add(message, len(data) + PREFIX_SIZE, compress=compress)
         return True
+
+    def _has_room(self, max_queued: int) -> bool:
+        offers, senders = self._offers, self._senders
+        queued = self._stream.queued_bytes + (0 if offers is None else offers.size)
+        return not (self._finished or queued > max_queued or (senders is not None and senders.waiting))
+
+    def _offer(self, message: Reply, data: bytes, compress: bool) -> None:
+        if (offers := self._offers) is None:
+            offers = self._offers = Offers(self._send_through_hooks, self._fail_offers)
+            self._senders = self._senders or Senders()
+        offers.add(message, len(data) + PREFIX_SIZE, compress=compress)
 
     async def _fail_offers(self, error: BaseException) -> None:
         """End the call, because a hook has failed on a message of :meth:`send_nowait`."""

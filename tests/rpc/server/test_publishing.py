@@ -1,16 +1,20 @@
 """Handlers that publish: ``send_message`` instead of ``yield``, scopes around ``yield``, and ``send_nowait``."""
 
 import asyncio
+import zlib
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
+from random import Random
+from unittest import mock
 
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
 from orbit_net.errors import LocalProtocolError, RpcError
-from orbit_net.server import current_call
+from orbit_net.server import ServerSettings, broadcast, current_call
 from orbit_net.status import Status
-from support.echo import Echo
+from support.echo import Echo, RawCodec
 from support.memory import in_memory
 from support.settle import assert_no_leaks, turns, until
 
@@ -193,3 +197,50 @@ async def test_async_drain_callback_is_reported(caplog):
         room.calls[0].on_drain(anyio.sleep_forever)
         await server.drain(1)
     assert "pass a plain function" in caplog.text
+
+
+@with_and_without_hooks
+async def test_broadcast_does_what_send_nowait_does_for_each_call(interceptors):
+    async def outcome(publish):
+        room, random, refusals = Room(), Random(1), []
+        async with in_memory(room, server_interceptors=interceptors) as (_, _, stub), AsyncExitStack() as stack:
+            streams = []
+            for _ in range(5):
+                streams.append(await stack.enter_async_context(stub.count(b"")))
+                await until(lambda: len(room.calls) == len(streams))
+            for call, compression in zip(room.calls, [None, "gzip", "gzip", "deflate", None], strict=True):
+                call.set_compression(compression)
+            await streams.pop().aclose()
+            await anyio.sleep(0.1)
+            for _ in range(40):
+                message = random.randbytes(random.choice([1, 30_000])) + bytes(random.choice([0, 5_000]))
+                options = {"compress": random.random() < 0.7, "max_queued": 60_000}
+                refusals.append([room.calls.index(one) for one in publish(message, iter(room.calls), **options)])
+                if random.random() < 0.5:
+                    await anyio.sleep(0.1)
+            room.closing.set()
+            return refusals, [[reply async for reply in stream] for stream in streams]
+
+    plain = await outcome(
+        lambda one, calls, **options: [call for call in calls if not call.send_nowait(one, **options)]
+    )
+    assert {len(refused) for refused in plain[0]} >= {1, 5}
+    assert await outcome(broadcast) == plain
+
+
+async def test_broadcast_encodes_and_compresses_once_and_sends_nothing_after_an_error():
+    room, settings = Room(), ServerSettings(compression="gzip", max_send_message=len(PIECE))
+    async with in_memory(room, settings=settings) as (_, _, stub), stub.count(b"") as one, stub.count(b"") as two:
+        await until(lambda: len(room.calls) == 2)
+        with pytest.raises(GRPCError, match="max_send_message"):
+            broadcast(PIECE + b"x", room.calls)
+        with (
+            mock.patch.object(RawCodec, "encode", return_value=PIECE) as encode,
+            mock.patch("zlib.compress", wraps=zlib.compress) as compress,
+        ):
+            assert broadcast(PIECE, room.calls) == []
+        assert (encode.call_count, compress.call_count) == (1, 1)
+        with ThreadPoolExecutor(1) as pool, pytest.raises(LocalProtocolError, match="thread"):
+            pool.submit(broadcast, b"x", room.calls).result()
+        room.closing.set()
+        assert [reply async for reply in one] == [reply async for reply in two] == [PIECE]

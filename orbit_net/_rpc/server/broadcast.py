@@ -1,0 +1,49 @@
+"""Sends one message to many streams, and encodes and compresses it only once."""
+
+# ruff: noqa: SLF001 - a method of ServerStream in all but name
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from orbit_net._rpc.http2 import compression
+from orbit_net.errors import LocalProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit_net._rpc.server.call import ServerStream
+
+Call = TypeVar("Call", bound="ServerStream[Any, Any]")
+
+
+def broadcast(message: Any, calls: Iterable[Call], *, compress: bool = True, max_queued: int = 1_048_576) -> list[Call]:
+    """Queue one message on many calls, like :meth:`~ServerStream.send_nowait`, and return those that did not take it.
+
+    The message is encoded once per format and compressed once per algorithm. Only a call with an interceptor that sees
+    messages encodes it again. If encoding raises an error, no call gets the message.
+    """
+    encoded: dict[tuple[int, Any], bytes] = {}
+    calls, found = list(calls), []
+    for call in calls:
+        key = id(call._context), call._reply_type
+        if (data := encoded.get(key)) is None or not call._server_streaming:
+            if not call._context.timers._is_home():
+                raise LocalProtocolError("broadcast() must be called in the thread of the server's event loop")
+            if not call._finished:
+                data = encoded[key] = call._encode(message)
+        found.append(data)
+    compressed: dict[tuple[bytes, str], bytes] = {}
+    refused = []
+    for call, data in zip(calls, found, strict=True):
+        if data is None or not call._has_room(max_queued):
+            refused.append(call)
+        elif call._hooks.sees_messages:
+            call._offer(message, data, compress)
+        else:
+            if compress and (name := call._compression) is not None:
+                if (data, name) not in compressed:
+                    compressed[data, name] = compression.compress(data, name)
+                data = compressed[data, name]
+            call._queue(data, False)
+    return refused
