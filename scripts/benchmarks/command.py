@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import re
-import subprocess
 import sys
 import tempfile
 import time
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from . import page
+from .generated import generate
 from .machine import describe
 from .rounds import Plan, measure
 from .sections import SECTIONS
@@ -59,8 +59,8 @@ def _run(data: dict[str, Any], options: argparse.Namespace, file: Path | None) -
     failed, names = [], options.only or SECTIONS
     with tempfile.TemporaryDirectory() as folder:
         plan = Plan(data["rounds"], data["seconds"], Path(folder), options.pypy)
-        if {"typical", "pure"}.intersection(names):
-            _generate(folder)
+        if any(SECTIONS[name].has_protos for name in names):
+            generate(Path(folder), large="large" in names)
         for name in names:
             started = time.monotonic()
             data["sections"][name], peers = measure(SECTIONS[name], plan, _log)
@@ -71,14 +71,3 @@ def _run(data: dict[str, Any], options: argparse.Namespace, file: Path | None) -
             print(page.section(name, data["sections"][name]), flush=True)
             _log(f"{name} took {time.monotonic() - started:.0f} s")
     return failed
-
-
-def _generate(folder: str) -> None:
-    """Compile shop.proto with our compiler and with protoc. A failure shows in the peers that import the code."""
-    here = Path(__file__).parent
-    for command in (
-        ["orbit_net.cli", "gen", "--out", f"{folder}/ours"],
-        ["grpc_tools.protoc", f"--python_out={folder}", f"--grpc_python_out={folder}"],
-    ):
-        arguments = [sys.executable, "-m", *command, f"-I{here}", str(here / "shop.proto")]
-        subprocess.run(arguments, cwd=ROOT, stdout=subprocess.DEVNULL, check=False)

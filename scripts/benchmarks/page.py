@@ -106,6 +106,37 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         "The same calls with `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`, which does not affect our own messages.",
         {title: _relative(work) for work, title in _TYPICAL.items() if work != "one-row"} | _PER_ROW,
     ),
+    "arrays": (
+        "Vectors as NumPy arrays",
+        "The 16 vectors, which both programs keep in NumPy arrays. Our messages are generated with `--arrays`.",
+        {"16 vectors": _relative("numpy")},
+    ),
+    "fan-out": (
+        "Fan-out",
+        """Server CPU per delivery of 20 rows to 1,000 streams on 50 connections. grpcio has a queue per subscriber, and
+        orbit_net calls `broadcast`.""",
+        {"per delivery": _relative("publish", ["server_us"])},
+    ),
+    "idle-streams": (
+        "Idle streams",
+        "The growth of the same servers' resident memory with 10,000 subscribers, measured once.",
+        {"per stream": _relative("idle", ["server_kb"], " kB")},
+    ),
+    "large": (
+        "Importing a large API",
+        "A new process that has loaded the library imports 2,000 messages from cached bytecode, and uses three.",
+        {"CPU": _relative("import", ["cpu_ms"], " ms"), "memory": _relative("import", ["size_mb"], " MB")},
+    ),
+    "codec": (
+        "Messages without a call",
+        """A wide message has 200 fields, of which 5 are set. In the last column protobuf in C is far ahead, because it
+        creates Python objects only for what is read.""",
+        {
+            "wide, encode": _relative("wide-encode", ["cpu_us"]),
+            "wide, decode": _relative("wide-decode", ["cpu_us"]),
+            "parse 100 rows, read one field": _relative("one-field", ["cpu_us"]),
+        },
+    ),
     "raw": (
         "Calls and streams without a codec",
         """An echo of 100 bytes, or of 3 MB. Streams are measured per message.

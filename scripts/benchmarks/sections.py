@@ -37,6 +37,7 @@ class Section:
     """Run one peer at a time, for clusters that are compared only with themselves: idle nodes also take CPU time."""
     timed: bool = True
     """If not, one round is enough, and the peers run concurrently."""
+    has_protos: bool = False
 
 
 def _loops(label: str, client: str, **fields: Any) -> list[Peer]:
@@ -50,14 +51,29 @@ _PB2 = [
     *_loops("adapter", "typical:GRPCIO", adapter=True),
     *_loops("`_pb2`", "typical:PB2"),
 ]
+_PUBLISHERS = [
+    Peer("grpcio", "fan_out", "fan_out:GRPCIO"),
+    *(Peer(f"orbit_net, {loop}", "fan_out", "fan_out:OURS", server_loop=loop) for loop in ("asyncio", "trio")),
+]
+_MESSAGES = [
+    Peer("protobuf in C", "messages", argument="{}_pb2"),
+    Peer("protobuf in Python", "messages", argument="{}_pb2", pure=True),
+    Peer("orbit_net", "messages", argument="ours.{}"),
+]
 _STORES = ("SQLite", "key space", "etcd", "PostgreSQL")
 
 SECTIONS = {
     "typical": Section(
         _TYPICAL,
         [_PB2[0], *_loops("orbit_net", "typical:OURS"), Peer("orbit_net, PyPy", "typical:OURS", pypy=True), *_PB2[1:]],
+        has_protos=True,
     ),
-    "pure": Section(_TYPICAL[1:], [replace(peer, pure=True) for peer in _PB2]),
+    "pure": Section(_TYPICAL[1:], [replace(peer, pure=True) for peer in _PB2], has_protos=True),
+    "arrays": Section(("numpy",), [_PB2[0], *_loops("orbit_net", "typical:ARRAYS")], has_protos=True),
+    "fan-out": Section(("publish",), _PUBLISHERS, stretch=2, has_protos=True),
+    "idle-streams": Section(("idle",), _PUBLISHERS, stretch=8, timed=False, has_protos=True),
+    "large": Section(("import",), [_MESSAGES[0], _MESSAGES[2]], has_protos=True),
+    "codec": Section(("wide-encode", "wide-decode", "one-field"), _MESSAGES, stretch=0.4, has_protos=True),
     "raw": Section(
         (*_UNARY, "3mb", "ping-pong", "pipelined"),
         [

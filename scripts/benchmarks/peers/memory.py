@@ -19,7 +19,7 @@ from . import orbit
 _CONNECTIONS = 400
 
 
-def _resident_kb(process: str) -> float:
+def resident_kb(process: str) -> float:
     return int(Path(f"/proc/{process}/statm").read_text("ascii").split()[1]) * mmap.PAGESIZE / 1e3
 
 
@@ -37,13 +37,13 @@ async def connect(address: str) -> AsyncGenerator[Workloads, None]:
 
     async def idle(seconds: float) -> Figures:
         """Add connections. Within 15 s they free their buffers, which those of the next sample reuse."""
-        before = {name: _resident_kb(process) for name, process in processes.items()}
+        before = {name: resident_kb(process) for name, process in processes.items()}
         for _ in range(_CONNECTIONS):
             channel = await Channel(target, codec=orbit.Raw()).open()
             stack.push_async_callback(channel.aclose)
             await orbit.EchoStub(channel).unary(b"x")
         await anyio.sleep(seconds)
-        return {name: (_resident_kb(process) - before[name]) / _CONNECTIONS for name, process in processes.items()}
+        return {name: (resident_kb(process) - before[name]) / _CONNECTIONS for name, process in processes.items()}
 
     async with AsyncExitStack() as stack:
         yield {"idle": idle}

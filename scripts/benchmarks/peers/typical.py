@@ -9,7 +9,8 @@ import os
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
+from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 
@@ -24,7 +25,7 @@ _TOKEN = "Bearer " + "eyJhbGciOiJSUzI1NiJ9" * 30
 _LIST, _EMBED = "/shop.Shop/List", "/shop.Shop/Embed"
 
 
-class _Handlers:
+class Handlers:
     """The methods of the service, for the message classes of the module ``shop``."""
 
     def __init__(self, shop: Any, paid: Any) -> None:
@@ -47,14 +48,24 @@ class _Handlers:
         return self._shop.Page(orders=orders, next="x")
 
     async def embed(self, query: Any, context: Any = None) -> Any:
-        return self._shop.Vectors(vectors=[self._shop.Vector(values=_FLOATS) for _ in range(query.page_size)])
+        values = _matrix() if query.filter == "numpy" else [_FLOATS] * query.page_size
+        return self._shop.Vectors(vectors=[self._shop.Vector(values=self._row(row)) for row in values])
+
+    def _row(self, row: Any) -> Any:
+        # protobuf takes a list several times faster than an array
+        return row.tolist() if hasattr(self._shop, "DESCRIPTOR") and not isinstance(row, list) else row
+
+
+@cache
+def _matrix() -> Any:
+    return import_module("numpy").array([_FLOATS] * 16, "float32")
 
 
 def _workloads(query: Any, list_orders: Any, embed: Any, *, pb2: bool) -> Workloads:
-    def call(method: Any, size: int) -> Any:
+    def call(method: Any, size: int, only: str = "state=PAID") -> Any:
         trace, span = os.urandom(24).hex(" ", -16).split()
         metadata = (("authorization", _TOKEN), ("x-request-id", trace), ("traceparent", f"00-{trace}-{span}-01"))
-        return method(query(parent="shops/1", page_size=size, filter="state=PAID"), timeout=30, metadata=metadata)
+        return method(query(parent="shops/1", page_size=size, filter=only), timeout=30, metadata=metadata)
 
     async def rows(size: int, _: int) -> None:
         read = [
@@ -75,22 +86,26 @@ def _workloads(query: Any, list_orders: Any, embed: Any, *, pb2: bool) -> Worklo
     async def vectors(_: int) -> None:
         check(len([list(vector.values) for vector in (await call(embed, 16)).vectors]), 16)
 
+    async def arrays(_: int) -> None:
+        as_array = import_module("numpy").asarray
+        check([as_array(one.values, "float32") for one in (await call(embed, 16, "numpy")).vectors][15][7], 1)
+
     callers = {1: 32, 20: 32, 100: 8, 1_000: 2}
     return {
         "one-row": partial(repeat, partial(rows, 1), 1),
         **{f"rows-{size}": partial(repeat, partial(rows, size), callers[size]) for size in callers},
         "vectors": partial(repeat, vectors, 8),
+        "numpy": partial(repeat, arrays, 8),
     }
 
 
 @asynccontextmanager
-async def _serve_ours() -> AsyncGenerator[str, None]:
-    from ours import shop
-    from ours.shop.services import ShopBase
-
+async def _serve_ours(package: str) -> AsyncGenerator[str, None]:
     from orbit_net.server import Server
 
-    class Shop(_Handlers, ShopBase):
+    shop, services = import_module(f"{package}.shop"), import_module(f"{package}.shop.services")
+
+    class Shop(Handlers, services.ShopBase):
         pass
 
     async with Server([Shop(shop, shop.State.PAID)]) as server:
@@ -98,15 +113,12 @@ async def _serve_ours() -> AsyncGenerator[str, None]:
 
 
 @asynccontextmanager
-async def _connect_ours(address: str) -> AsyncGenerator[Workloads, None]:
-    from ours.shop import Query
-    from ours.shop.services import ShopStub
-
+async def _connect_ours(package: str, address: str) -> AsyncGenerator[Workloads, None]:
     from orbit_net.client import Channel
 
     async with Channel(address) as channel:
-        stub = ShopStub(channel)
-        yield _workloads(Query, stub.list, stub.embed, pb2=False)
+        stub = import_module(f"{package}.shop.services").ShopStub(channel)
+        yield _workloads(import_module(f"{package}.shop").Query, stub.list, stub.embed, pb2=False)
 
 
 @asynccontextmanager
@@ -116,7 +128,7 @@ async def _serve_pb2() -> AsyncGenerator[str, None]:
 
     from orbit_net.server import Server, Service
 
-    class Shop(_Handlers, Service):
+    class Shop(Handlers, Service):
         def __mapping__(self) -> dict[str, Handler]:
             return {
                 path: Handler(self._unary_unary(method), Cardinality.UNARY_UNARY, shop.Query, reply)
@@ -147,8 +159,9 @@ async def _serve_grpcio() -> AsyncGenerator[str, None]:
     import shop_pb2 as shop
     from shop_pb2_grpc import add_ShopServicer_to_server
 
-    handlers, server = _Handlers(shop, shop.STATE_PAID), grpc.aio.server()
-    add_ShopServicer_to_server(SimpleNamespace(List=handlers.list, Embed=handlers.embed), server)
+    handlers, server = Handlers(shop, shop.STATE_PAID), grpc.aio.server()
+    methods = SimpleNamespace(List=handlers.list, Embed=handlers.embed, Watch=None, Publish=None)
+    add_ShopServicer_to_server(methods, server)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     yield f"127.0.0.1:{port}"
@@ -166,6 +179,9 @@ async def _connect_grpcio(address: str) -> AsyncGenerator[Workloads, None]:
         yield _workloads(Query, stub.List, stub.Embed, pb2=True)
 
 
-OURS = SimpleNamespace(serve=_serve_ours, connect=_connect_ours)
+OURS, ARRAYS = (
+    SimpleNamespace(serve=partial(_serve_ours, package), connect=partial(_connect_ours, package))
+    for package in ("ours", "arrays")
+)
 PB2 = SimpleNamespace(serve=_serve_pb2, connect=_connect_pb2)
 GRPCIO = SimpleNamespace(serve=_serve_grpcio, connect=_connect_grpcio)
