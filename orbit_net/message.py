@@ -58,6 +58,7 @@ from orbit_net._rpc.codec.json_values import write_duration, write_timestamp
 from orbit_net._rpc.codec.json_writer import to_dict
 from orbit_net._rpc.codec.oneofs import enforce_oneofs
 from orbit_net._rpc.codec.pool import URL_PREFIX, find_type, register
+from orbit_net._rpc.codec.runtime import ZERO
 from orbit_net.errors import EncodeError
 
 if TYPE_CHECKING:
@@ -149,6 +150,8 @@ def field(
     if array and not (repeated and proto_type in FIXED):
         raise ValueError(f"field {number} cannot be an array: it must be repeated, and one of {', '.join(FIXED)}")
     factory = partial(arrays.array, FIXED[proto_type][0]) if array else plain.default_factory
+    if factory is float:
+        factory = partial(float, ZERO)
     return dataclasses.field(default_factory=factory, metadata={**plain.metadata, OPTIONS: options})
 
 

@@ -12,8 +12,8 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, is_compilable
-from orbit_net._rpc.codec.oneofs import assignment
-from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, Members, write
+from orbit_net._rpc.codec.oneofs import assignment, has_own_setter
+from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, ZERO, Members, write
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,6 +27,10 @@ if TYPE_CHECKING:
 
 _LEAF: Final = 4
 """The number of tags compared sequentially; more are dispatched by binary search."""
+_WIDE: Final = 32
+"""From this many fields on, a decoder copies a dictionary of defaults, and touches only the fields that it reads."""
+_SLICED: Final = 1024
+"""A shorter element of a list is decoded from a copy of its bytes: CPython allocates each offset above 256."""
 
 
 def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: bool, group: bool = False) -> None:
@@ -39,35 +43,50 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
     for field in fields:
         if field.key is not None:
             write_entry(source, field, field.key, counted=counted)
+    wide = len(fields) >= _WIDE and _has_plain_attributes(cls, fields)
+    local = {field.name: f"found[{field.name!r}]" if wide else f"field_{field.number}" for field in fields}
     with source.block(f"def decode(data, position, end, depth, state, message=None{', last=0' if group else ''}):"):
-        with source.block("if not depth:"):
-            source.line("raise Broken")
+        _begin(source, counted=counted)
         with source.block("if message is None:"):
             if counted and len(fields) >= FIELDS_AN_ELEMENT:
                 source.line(f"spend(state, {len(fields) // FIELDS_AN_ELEMENT})")
             source.line("message = new(Message)" if is_plain(cls) else "message = Message()")
+            if wide:
+                defaults = {
+                    one.name: None if one.presence or one.repeated or one.key else _zero_value(one.kind)
+                    for one in fields
+                }
+                source.line(f"found = {source.constant('DEFAULTS', defaults)}.copy()")
             for field in fields:
-                source.line(f"{_local(field)} = {default_of(source, field)}")
+                if not wide or field.repeated or field.key:
+                    source.line(f"{local[field.name]} = {default_of(source, field)}")
             source.line("unknown = None")
         with source.block("else:"):
-            for field in fields:
-                # A singular message that comes in pieces is one message (protobuf, "Last One Wins"): the later piece
-                # goes on where the earlier one has ended, nested fields included.
-                source.line(f"{_local(field)} = message.{field.name}")
+            # A singular message that comes in pieces is one message (protobuf, "Last One Wins"): the later piece goes
+            # on where the earlier one has ended, nested fields included.
             source.line("unknown = pieces(message, state)")
+            if wide:
+                source.line(
+                    "found = message.__dict__.copy() if type(message) is Message else gather(message, DEFAULTS)"
+                )
+            else:
+                source.lines(*(f"{local[name]} = message.{name}" for name in local))
         source.constant("Message", cls)
         cases: Cases = {}
         for field in fields:
-            _add_cases(source, cases, field, fields, counted=counted)
-        read_in_order(source, fields, cases, counted=counted)
+            _add_cases(source, cases, field, fields, local, counted=counted)
+        read_in_order(source, fields, cases, counted=counted, needs_start=False)
         read_rest(source, cases, lambda: _keep(source, "data[start:position]"), counted=counted, group=group)
-        for field in fields:
-            source.line(assignment(source, cls, field.name, _local(field)))
+        if wide:
+            source.line("if type(message) is Message: message.__dict__.update(found)")
+            source.line("else: scatter(message, found)")
+        else:
+            source.lines(*(assignment(source, cls, name, local[name]) for name in local))
         with source.block("if unknown is None:"):
             source.line(assignment(source, cls, "_unknown_fields", "b''"))
         with source.block("elif unknown.__class__ is list:"):
             source.line("message._unknown_fields = b''.join(unknown)")
-        if missing := " or ".join(f"{_local(field)} is None" for field in fields if field.required):
+        if missing := " or ".join(f"{local[field.name]} is None" for field in fields if field.required):
             # A later piece of the message may still bring the field: the whole is checked at the end.
             with source.block(f"if {missing}:"):
                 source.line("state.append(None)")
@@ -81,10 +100,26 @@ def is_plain(cls: Any) -> bool:
     return is_compilable(cls) and cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
 
 
-def read_in_order(source: Source, fields: list[Field], cases: Cases, *, counted: bool = False) -> None:
+def _has_plain_attributes(cls: Any, fields: list[Field]) -> bool:
+    """Return whether a new instance is empty, and its fields are just entries of its dictionary."""
+    has_hook = has_own_setter(cls) or cls.__getattribute__ is not object.__getattribute__
+    return is_plain(cls) and not has_hook and not any(one.name in vars(base) for base in cls.__mro__ for one in fields)
+
+
+def _begin(source: Source, *, counted: bool) -> None:
+    with source.block("if not depth:"):
+        source.line("raise Broken")
+    if counted:
+        source.line("allowed = state[0]")
+
+
+def read_in_order(
+    source: Source, fields: list[Field], cases: Cases, *, counted: bool = False, needs_start: bool = True
+) -> None:
     """Read the fields with one-byte tags while they come by number, as encoders write them. That needs no search.
 
     The alternatives of a oneof are left to :func:`read_rest`: at most one comes, and each takes time to compile.
+    Without ``needs_start``, only the cases of closed enums know where their field starts.
     """
     members = Counter(field.group for field in fields if field.group)
     peek = "tag = data[position] if position < end else 0"
@@ -94,7 +129,9 @@ def read_in_order(source: Source, fields: list[Field], cases: Cases, *, counted:
         if tag < 128 and not (field.group and members[field.group] > 1):
             with source.block(f"{'while' if field.repeated or field.key else 'if'} tag == {tag}:"):
                 _count(source, "position", counted=counted)
-                source.lines("start = position", "position += 1")
+                if needs_start or field.kind.closed:
+                    source.line("start = position")
+                source.line("position += 1")
                 cases[tag]()
                 source.line(peek)
 
@@ -120,7 +157,7 @@ def read_rest(
 def _count(source: Source, offset: str, *, counted: bool) -> None:
     """Take the element at ``offset`` from the budget."""
     if counted:
-        source.lines("for _ in state[0]: break", f"else: raise TooMany({offset})")
+        source.lines("for _ in allowed: break", f"else: raise TooMany({offset})")
 
 
 def _search(source: Source, cases: list[tuple[int, Callable[[], None]]], unknown: Callable[[], None]) -> None:
@@ -149,10 +186,6 @@ def _keep(source: Source, data: str) -> None:
     source.line(f"unknown.append({data})")
 
 
-def _local(field: Field) -> str:
-    return f"field_{field.number}"
-
-
 def default_of(source: Source, field: Field) -> str:
     """Return the expression for the value of a field that is not set."""
     if field.key is not None:
@@ -163,15 +196,20 @@ def default_of(source: Source, field: Field) -> str:
 
 
 def _zero(source: Source, kind: Kind, label: str) -> str:
+    value = _zero_value(kind)
+    return source.constant(f"ZERO_{label}", value) if kind.type in ("enum", "float", "double") else repr(value)
+
+
+def _zero_value(kind: Kind) -> Any:
     if kind.type == "enum":
-        return source.constant(f"ZERO_{label}", Members(kind.cls)[0])
-    if kind.type in VARINT:
-        return "False" if kind.type == "bool" else "0"
-    return {"string": "''", "bytes": "b''", "double": "0.0", "float": "0.0"}.get(kind.type, "0")
+        return Members(kind.cls)[0]
+    return {"bool": False, "string": "", "bytes": b"", "double": ZERO, "float": ZERO}.get(kind.type, 0)
 
 
-def _add_cases(source: Source, cases: Cases, field: Field, fields: list[Field], *, counted: bool) -> None:
-    kind, label, local = field.kind, str(field.number), _local(field)
+def _add_cases(
+    source: Source, cases: Cases, field: Field, fields: list[Field], places: dict[str, str], *, counted: bool
+) -> None:
+    kind, label, local = field.kind, str(field.number), places[field.name]
     if field.key is not None:
 
         def entry() -> None:
@@ -186,7 +224,10 @@ def _add_cases(source: Source, cases: Cases, field: Field, fields: list[Field], 
     elif field.repeated:
 
         def one() -> None:
-            read_value(source, kind, label, "None", counted=counted)
+            if kind.type == "message" and not (kind.wrapper or kind.delimited):
+                _read_element(source, kind, label)
+            else:
+                read_value(source, kind, label, "None", counted=counted)
             if kind.closed:
                 _sort_out(source, kind, label, lambda: source.line(f"{local}.append(value)"))
             else:
@@ -198,18 +239,19 @@ def _add_cases(source: Source, cases: Cases, field: Field, fields: list[Field], 
             # Repeated Fields"). They may even alternate within one message, so each adds to the same list.
             cases[field.tag(2)] = lambda: read_packed(source, kind, label, local, counted=counted)
     else:
+        target = local if local.isidentifier() and not kind.closed else "value"
 
         def take() -> None:
-            if kind.closed:
+            if target != local:
                 source.line(f"{local} = value")
             # Of several members on the wire only the last counts (protobuf, "Oneof Features"). Each is cleared here,
             # and not at the end, because only here it is known which one came last.
             for other in fields:
                 if field.group is not None and other.group == field.group and other is not field:
-                    source.line(f"{_local(other)} = None")
+                    source.line(f"{places[other.name]} = None")
 
         def single() -> None:
-            read_value(source, kind, label, local, target="value" if kind.closed else local, counted=counted)
+            read_value(source, kind, label, local, target=target, counted=counted)
             if kind.closed:
                 _sort_out(source, kind, label, take)
             else:
@@ -262,6 +304,17 @@ def read_value(
         else:
             _read_message(source, kind, label, before, target)
         source.line("position = stop")
+
+
+def _read_element(source: Source, kind: Kind, label: str) -> None:
+    """Read a message of a list into ``value``."""
+    _stop(source)
+    with source.block(f"if size < {_SLICED}:"):
+        source.line(f"try: value = decode_{label}(data[position:stop], 0, size, depth - 1, state)")
+        source.line("except TooMany as error: raise TooMany(position + error.args[0]) from None")
+    with source.block("else:"):
+        _read_message(source, kind, label, "None", "value")
+    source.line("position = stop")
 
 
 def _read_timestamp(source: Source, kind: Kind, label: str, before: str, target: str, *, counted: bool) -> None:
@@ -405,8 +458,7 @@ def write_entry(source: Source, field: Field, key: Kind, *, counted: bool, creat
     """
     label = str(field.number)
     with source.block(f"def entry_{label}(data, position, end, depth, state):"):
-        with source.block("if not depth:"):
-            source.line("raise Broken")
+        _begin(source, counted=counted)
         # Either may be missing on the wire, and has its default then: an entry is a message like any other.
         source.line(f"key = {_zero(source, key, f'{label}_key')}")
         source.line("value = None" if field.kind.type == "message" else f"value = {_zero(source, field.kind, label)}")

@@ -69,12 +69,13 @@ def _single(source: Source, field: Field, flag: str | None) -> None:
                 source.line("raise Broken")
     elif kind.type in FIXED:
         # Compared as bytes: the zero that is not written is the positive one.
-        source.line(f"data = {_packer(source, kind, label)}(value)")
-        with source.block(f"if data != {bytes(FIXED[kind.type][1])!r}:"):
+        zero = "ZERO" if kind.type in ("float", "double") else source.constant("INTEGER_ZERO", 0)
+        packed = f"(data := {_packer(source, kind, label)}(value))"
+        with source.block(f"if value is not {zero} and {packed} != {bytes(FIXED[kind.type][1])!r}:"):
             source.line(f"parts += ({write(field.tag())!r}, data)")
     else:
         # Implicit presence: the default value is not written (protobuf, "Field Presence").
-        default = {"string": 'value != ""', "bytes": 'value != b""'}
+        default = {"string": 'value != ""', "bytes": 'value != b""', "bool": "value is not False and value != 0"}
         with source.block(f"if {default.get(kind.type, 'value != 0')}:"):
             write_value(source, kind, label, field.tag())
 

@@ -6,7 +6,7 @@ import dataclasses
 import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, cast, get_args, get_type_hints
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -152,7 +152,7 @@ def is_compilable(cls: Any) -> bool:
     if hasattr(cls, "__pydantic_core_schema__") or "__dataclass_fields__" not in vars(cls):
         return False
     # A class with further dataclass fields was extended by hand: only its own methods know what they mean.
-    return all("betterproto" in field.metadata for field in cls.__dataclass_fields__.values())
+    return all("betterproto" in field.metadata for field in cast("Any", cls).__dataclass_fields__.values())
 
 
 def fields_of(cls: Any) -> list[Field]:

@@ -60,6 +60,11 @@ def oneof_attributes(cls: type, fields: dict[str, dataclasses.Field[Any]], *, ha
     return added
 
 
+def has_own_setter(cls: Any) -> bool:
+    """Return whether a class has a ``__setattr__`` that a decoder must call."""
+    return cls.__setattr__ not in (_put, getattr(cls, _SETTER, None))
+
+
 def assignment(source: Source, cls: Any, name: str, value: str) -> str:
     """Return the statement by which a decoder sets an attribute of ``message``."""
     if cls.__setattr__ is getattr(cls, _SETTER, None):

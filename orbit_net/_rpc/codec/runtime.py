@@ -23,6 +23,7 @@ __all__ = [
     "BYTES",
     "FIELDS_AN_ELEMENT",
     "FIRST",
+    "ZERO",
     "ZIGZAG",
     "Broken",
     "Members",
@@ -39,6 +40,7 @@ __all__ = [
     "expect",
     "finish",
     "fixed",
+    "gather",
     "index",
     "lengths",
     "octets",
@@ -46,6 +48,7 @@ __all__ = [
     "pack_varints",
     "pieces",
     "prefix",
+    "scatter",
     "sequence",
     "signed32",
     "signed64",
@@ -80,6 +83,9 @@ FIRST: Final = tuple(bytes((value | 128,)) for value in range(128))
 ZIGZAG: Final = tuple(value >> 1 ^ -(value & 1) for value in range(128))
 """The signed numbers that varints of one byte stand for."""
 
+ZERO: Final = 0.0
+"""The default of float fields. An encoder knows it by identity, since a comparison would also match -0.0."""
+
 FIELDS_AN_ELEMENT: Final = 16
 """Decoding a message costs one extra element per this many declared fields, since each must be initialised."""
 
@@ -89,6 +95,9 @@ budget: Final = partial(repeat, True)
 _FIVE: Final = Struct("5B").pack
 _SIX: Final = Struct("6B").unpack_from
 _SECOND: Final = timedelta(seconds=1)
+_A, _B, _C, _D = ([_SECOND * (number << shift) for number in range(128)] * 2 for shift in (0, 7, 14, 21))
+_E: Final = [EPOCH + _SECOND * (number << 28) for number in range(128)]
+"""With the four before it: what each byte of a five-byte varint of seconds adds to a time."""
 _MASK: Final = 2**64 - 1
 _CONTINUED: Final = bytes(range(128, 256))
 
@@ -314,11 +323,11 @@ def usual_timestamp(data: bytes, position: int, end: int) -> Any:
     tag, a, b, c, d, e = _SIX(data, position)
     if tag != 8 or a < 128 or b < 128 or c < 128 or d < 128 or e > 127:
         return None
-    seconds = a + 128 * (b + 128 * (c + 128 * d)) - 0x10204080 + e * 0x10000000  # without the continuation bits
     if end - position == 6:
-        return EPOCH + _SECOND * seconds
+        return _E[e] + (_D[d] + _C[c] + _B[b] + _A[a])
     if data[position + 6] != 16:
         return None
+    seconds = a + 128 * (b + 128 * (c + 128 * d)) - 0x10204080 + e * 0x10000000  # without the continuation bits
     nanos, position = varint(data, position + 7)
     return timestamp_value(seconds, nanos) if position == end and nanos <= 0x7FFFFFFF else None
 
@@ -401,6 +410,17 @@ def _skip_group(data: bytes, position: int, end: int, tag: int, depth: int, stat
             return position
         position = skip(data, position, end, inner, depth, state)
     raise Broken
+
+
+def gather(message: Any, names: Iterable[str]) -> dict[str, Any]:
+    """Return the fields of an instance of a subclass, which may not keep them in its dictionary."""
+    return {name: getattr(message, name) for name in names}
+
+
+def scatter(message: Any, values: dict[str, Any]) -> None:
+    """Assign what :func:`gather` has returned."""
+    for name, value in values.items():
+        setattr(message, name, value)
 
 
 def pieces(message: Any, state: list[Any]) -> Pieces:

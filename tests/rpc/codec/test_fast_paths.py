@@ -79,6 +79,18 @@ def test_numbers_and_timestamps_round_trip_where_a_varint_grows(number):
         assert Row.parse(data) == Row(number, at)
 
 
+def test_whole_seconds_of_any_five_byte_varint_decode_exactly():
+    chance = random.Random(1)
+    for seconds in (chance.randrange(2**28, 2**35) for _ in range(500)):
+        at = Row.parse(bytes(GeneralRow(at=Timestamp(seconds)))).at
+        assert (at, at.tzinfo) == (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(0, seconds), UTC)
+
+
+@pytest.mark.parametrize(("ratio", "size"), [(Row().ratio, 0), (float("0"), 0), (0, 0), (-0.0, 9), (5e-324, 9)])
+def test_only_a_positive_zero_is_omitted(ratio, size):
+    assert len(bytes(Row(ratio=ratio))) == size
+
+
 def test_equality_compares_every_field_and_treats_nan_as_equal():
     rows = [Row(), Row(1), Row(at=ROW.at), Row(labels={"a": ""}), Row(ratio=1), Row(ratio=math.nan)]
     for row in rows:
