@@ -106,7 +106,7 @@ def field(
     optional: bool = False,
     repeated: bool = False,
     group: str | None = None,
-    map_meta: tuple[betterproto2.FieldMetadata, betterproto2.FieldMetadata] | None = None,
+    map_meta: tuple[betterproto2.FieldMetadata, betterproto2.FieldMetadata] | tuple[str, str] | None = None,
     unwrap: Callable[[], type] | None = None,
     default_factory: Callable[[], Any] | None = None,
     required: bool = False,
@@ -126,7 +126,7 @@ def field(
         optional: The field has explicit presence: it is ``None`` when it is not set.
         repeated: The field is a list.
         group: The name of the oneof that the field belongs to.
-        map_meta: The key and value types of a map, from ``betterproto2.map_meta``.
+        map_meta: The key and value types of a map: their names, or the result of ``betterproto2.map_meta``.
         unwrap: Returns the well-known message class of a field that holds a plain Python value.
         default_factory: Returns the zero value of an enum field without presence.
         required: A message without this field can be neither encoded nor decoded. Implies ``optional``.
@@ -136,11 +136,12 @@ def field(
         array: Repeated fixed-width numbers are an ``array.array``, annotated as ``Array[float]`` or ``Array[int]``.
         default: The declared default of a field with presence; the number for an enum.
     """
+    meta: Any = map_meta
     plain = betterproto2.field(
         number,
         proto_type,
         default_factory=default_factory,
-        map_meta=map_meta,
+        map_meta=betterproto2.map_meta(*meta) if meta and isinstance(meta[0], str) else meta,
         group=group,
         unwrap=unwrap,
         optional=optional or required,

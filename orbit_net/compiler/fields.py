@@ -71,7 +71,8 @@ class FieldWriter:
     def _map(self, key: Field, value: Field) -> tuple[str, list[str]]:
         meta = [_TYPE_NAMES[key.type], _TYPE_NAMES[value.type], *self._unwrap("unwrap_2", value)]
         annotation = f"{self._builtin('dict')}[{self._type(key)}, {self._type(value)}]"
-        return annotation, ['"map"', f"map_meta={self._names.use('betterproto2')}.map_meta({', '.join(meta)})"]
+        function = f"{self._names.use('betterproto2')}.map_meta" if len(meta) > 2 else ""  # a pair imports faster
+        return annotation, ['"map"', f"map_meta={function}({', '.join(meta)})"]
 
     def _plain(self, field: Field) -> tuple[str, list[str]]:
         annotation, arguments = self._type(field), [_TYPE_NAMES[field.type], *self._unwrap("unwrap", field)]

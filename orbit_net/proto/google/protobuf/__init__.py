@@ -5,7 +5,6 @@
 import typing
 import warnings
 
-import betterproto2
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -241,7 +240,7 @@ class StringValue(_pb.WrapperBase[str], name="google.protobuf.StringValue", pool
 
 @_pb.dataclass
 class Struct(_pb.WellKnownBase, name="google.protobuf.Struct", pool=default_message_pool):
-    fields: "dict[str, Value]" = _pb.declare(1, "map", map_meta=betterproto2.map_meta("string", "message"))
+    fields: "dict[str, Value]" = _pb.declare(1, "map", map_meta=("string", "message"))
 
 
 @_pb.dataclass

@@ -4,7 +4,6 @@
 
 import datetime
 
-import betterproto2
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -74,7 +73,7 @@ class ErrorInfo(_pb.Message, name="google.rpc.ErrorInfo", pool=default_message_p
     domain: "str" = _pb.declare(2, "string")
     """Who gave the reason its meaning: commonly the name of the service."""
 
-    metadata: "dict[str, str]" = _pb.declare(3, "map", map_meta=betterproto2.map_meta("string", "string"))
+    metadata: "dict[str, str]" = _pb.declare(3, "map", map_meta=("string", "string"))
     """More about this failure."""
 
 
@@ -159,7 +158,7 @@ class QuotaFailureViolation(_pb.Message, name="google.rpc.QuotaFailure.Violation
     quota_id: "str" = _pb.declare(5, "string")
     """Which limit of it, unique within the service."""
 
-    quota_dimensions: "dict[str, str]" = _pb.declare(6, "map", map_meta=betterproto2.map_meta("string", "string"))
+    quota_dimensions: "dict[str, str]" = _pb.declare(6, "map", map_meta=("string", "string"))
     """The dimensions that the limit holds for."""
 
     quota_value: "int" = _pb.declare(7, "int64")

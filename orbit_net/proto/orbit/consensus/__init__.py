@@ -4,7 +4,6 @@
 
 import typing
 
-import betterproto2
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -117,7 +116,7 @@ class LogEntryProto(_pb.Message, name="orbit.consensus.LogEntryProto", pool=defa
     no_op: "bool" = _pb.declare(101, "bool")
     """True for the entry that only begins a term; its command is "HeartBeat"."""
 
-    context: "dict[str, str]" = _pb.declare(102, "map", map_meta=betterproto2.map_meta("string", "string"))
+    context: "dict[str, str]" = _pb.declare(102, "map", map_meta=("string", "string"))
     """What observers of the proposer say to those of the other nodes, such as "traceparent"; it is not stored. At most 16
     entries of 4,096 characters together; more are taken for none, and peers that do not know the field go without.
     """

@@ -4,7 +4,6 @@
 
 import typing
 
-import betterproto2
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -122,7 +121,7 @@ class ActorReport(_pb.Message, name="orbit.node.ActorReport", pool=default_messa
     active: "int" = _pb.declare(2, "uint64")
     """How many live on the node now."""
 
-    invocations: "dict[str, int]" = _pb.declare(3, "map", map_meta=betterproto2.map_meta("string", "uint64"))
+    invocations: "dict[str, int]" = _pb.declare(3, "map", map_meta=("string", "uint64"))
     """Invocations that have ended, by their outcome."""
 
     slow_turns: "list[str]" = _pb.declare(4, "string", repeated=True)
@@ -187,7 +186,7 @@ class GetHomesResponse(_pb.Message, name="orbit.node.GetHomesResponse", pool=def
     view: "HomesView | None" = _pb.declare(1, "message", optional=True)
     """Its view."""
 
-    addresses: "dict[str, str]" = _pb.declare(2, "map", map_meta=betterproto2.map_meta("string", "string"))
+    addresses: "dict[str, str]" = _pb.declare(2, "map", map_meta=("string", "string"))
     """The address of each node that it knows, itself included, by `namespace:name`."""
 
     transactional: "bool" = _pb.declare(3, "bool")
@@ -442,7 +441,7 @@ class MethodReport(_pb.Message, name="orbit.node.MethodReport", pool=default_mes
     method: "str" = _pb.declare(1, "string")
     """`/package.Service/Method`."""
 
-    calls: "dict[str, int]" = _pb.declare(2, "map", map_meta=betterproto2.map_meta("string", "uint64"))
+    calls: "dict[str, int]" = _pb.declare(2, "map", map_meta=("string", "uint64"))
     """Calls that have ended, by the name of their status."""
 
     latency: "LatencyReport | None" = _pb.declare(3, "message", optional=True)

@@ -5,7 +5,6 @@
 import datetime
 import typing
 
-import betterproto2
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -228,7 +227,7 @@ class InvocationRequestProto(_pb.Message, name="orbit.shared.InvocationRequestPr
     the actor by themselves.
     """
 
-    context: "dict[str, str]" = _pb.declare(102, "map", map_meta=betterproto2.map_meta("string", "string"))
+    context: "dict[str, str]" = _pb.declare(102, "map", map_meta=("string", "string"))
     """What observers of the caller say to those of the actor, such as "traceparent". At most 16 entries of 4,096 characters
     together; more are taken for none, and peers that do not know the field go without.
     """
@@ -439,7 +438,7 @@ class NodeCapabilitiesProto(_pb.Message, name="orbit.shared.NodeCapabilitiesProt
     max_addressables: "int | None" = _pb.declare(2, "uint32", optional=True)
     """How many actors this node hosts at most; unset means no limit of its own."""
 
-    tags: "dict[str, str]" = _pb.declare(3, "map", map_meta=betterproto2.map_meta("string", "string"))
+    tags: "dict[str, str]" = _pb.declare(3, "map", map_meta=("string", "string"))
     """Free labels for placement, such as a zone or a rack."""
 
 

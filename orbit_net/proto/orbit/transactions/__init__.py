@@ -4,7 +4,6 @@
 
 import typing
 
-import betterproto2
 from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
@@ -359,7 +358,7 @@ class TransactionIdProto(_pb.Message, name="orbit.transactions.TransactionIdProt
     previous_attempts: "int" = _pb.declare(102, "uint64")
     """How often its owner has tried the same before: who has tried more often goes first."""
 
-    context: "dict[str, str]" = _pb.declare(103, "map", map_meta=betterproto2.map_meta("string", "string"))
+    context: "dict[str, str]" = _pb.declare(103, "map", map_meta=("string", "string"))
     """What observers of the owner say to those of the participants, such as "traceparent". At most 16 entries of 4,096
     characters together; more are taken for none, and peers that do not know the field go without.
     """

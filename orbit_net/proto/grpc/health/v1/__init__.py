@@ -2,7 +2,6 @@
 # This file has been @generated
 # sources: grpc/health/v1/health.proto
 
-import betterproto2
 from orbit_net import message as _pb
 
 from ....message_pool import default_message_pool
@@ -61,7 +60,5 @@ class HealthListRequest(_pb.Message, name="grpc.health.v1.HealthListRequest", po
 class HealthListResponse(_pb.Message, name="grpc.health.v1.HealthListResponse", pool=default_message_pool):
     """The states of all services."""
 
-    statuses: "dict[str, HealthCheckResponse]" = _pb.declare(
-        1, "map", map_meta=betterproto2.map_meta("string", "message")
-    )
+    statuses: "dict[str, HealthCheckResponse]" = _pb.declare(1, "map", map_meta=("string", "message"))
     """From the full name of each service to its state; the server as a whole has the empty name."""

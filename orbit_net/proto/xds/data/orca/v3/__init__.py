@@ -4,7 +4,6 @@
 
 import warnings
 
-import betterproto2
 from orbit_net import message as _pb
 
 from .....message_pool import default_message_pool
@@ -25,10 +24,10 @@ class OrcaLoadReport(_pb.Message, name="xds.data.orca.v3.OrcaLoadReport", pool=d
     rps: "int" = _pb.declare(3, "uint64")
     """Calls a second, as a whole number; rps_fractional replaces it."""
 
-    request_cost: "dict[str, float]" = _pb.declare(4, "map", map_meta=betterproto2.map_meta("string", "double"))
+    request_cost: "dict[str, float]" = _pb.declare(4, "map", map_meta=("string", "double"))
     """What the call cost, in units of the application."""
 
-    utilization: "dict[str, float]" = _pb.declare(5, "map", map_meta=betterproto2.map_meta("string", "double"))
+    utilization: "dict[str, float]" = _pb.declare(5, "map", map_meta=("string", "double"))
     """The parts of other resources that are in use, from 0 to 1."""
 
     rps_fractional: "float" = _pb.declare(6, "double")
@@ -37,7 +36,7 @@ class OrcaLoadReport(_pb.Message, name="xds.data.orca.v3.OrcaLoadReport", pool=d
     eps: "float" = _pb.declare(7, "double")
     """Errors a second."""
 
-    named_metrics: "dict[str, float]" = _pb.declare(8, "map", map_meta=betterproto2.map_meta("string", "double"))
+    named_metrics: "dict[str, float]" = _pb.declare(8, "map", map_meta=("string", "double"))
     """Figures whose meaning only the application knows."""
 
     application_utilization: "float" = _pb.declare(9, "double")
