@@ -39,8 +39,11 @@ def main(arguments: list[str] | None = None) -> int:
     except Unavailable as reason:
         print(f"conformance: skipped: {reason}")
         return 1 if os.environ.get("CI") else 0
-    _generate(runner)
-    code = _report(_run(runner, "testee.py"), verbose=options.verbose)
+    code = 0
+    for title, flags in {"arrays": ["--arrays=*"], "lists": []}.items():
+        _generate(runner, flags)
+        print(f"our messages, with {title}:", flush=True)
+        code = _report(_run(runner, "testee.py"), verbose=options.verbose) or code
     passed = [_check_pb2(runner, version("protobuf"), ""), _check_pb2(runner, *_oldest_protobuf())]
     return code or int(not all(passed))
 
@@ -85,12 +88,12 @@ def _check_pb2(runner: Runner, release: str, folder: str) -> bool:
     return results[0] == results[1]
 
 
-def _generate(runner: Runner) -> None:
+def _generate(runner: Runner, options: list[str]) -> None:
     """Generate our classes for the messages of the runner, and the descriptors for those of google.protobuf."""
     out = _FOLDER / "conformance_messages"
     files = [str(runner.include / name) for name in _PROTOS]
     command = [sys.executable, "-m", "orbit_net.cli", "gen", f"--proto-path={runner.include}", f"--out={out}", *files]
-    subprocess.run(command, check=True, timeout=_SECONDS)
+    subprocess.run([*command, "--prune", *options], check=True, timeout=_SECONDS)
     descriptors = read_protos(find_inputs(files, [runner.include]))
     (_FOLDER / "descriptors.txt").write_text("\n".join(data.hex() for data in descriptors))
 

@@ -32,7 +32,7 @@ def project(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     if on_path:
         program = re.sub(r"from generated\.", "from ", program).replace("from google.", "from google_.")
     (folder / "shop.py").write_text(program, encoding="utf-8")
-    files = compile_protos([str(USER / "protos")], on_path=on_path)
+    files = compile_protos([str(USER / "protos")], on_path=on_path, arrays="acme.common.Price.history")
     write(files, folder / ("lib" if on_path else "generated"))
     return folder
 

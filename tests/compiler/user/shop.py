@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from typing import Literal, assert_type
@@ -52,6 +53,9 @@ def messages() -> Item:
     assert_type(item.WhichOneof("size"), Literal["small", "large"] | None)
     assert Item.from_dict(item.to_dict()).name == "bike"
     assert item.extra.unpack() == Price(units=5)
+    price = Price(history=[1.5])
+    price.history = array("d", [2.5])
+    assert assert_type(Price.parse(bytes(price)).history, "array[float]").tolist() == [2.5]
     assert Price in default_message_pool.type_to_url
     names = Names(datetime=item.since, list=[1], dict={"a": 1.5}, int=2, bytes=b"a", common=NamesCommon(acme=1))
     assert Names.parse(bytes(names)) == names
