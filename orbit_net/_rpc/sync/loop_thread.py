@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
 
-from orbit_net._base.aio.backend import running_loop
+from orbit_net._base.aio.backend import asyncio_module, running_loop
 from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.operation import Operation, claim_for_asyncio
 from orbit_net._rpc.sync.threads import Threads
@@ -206,19 +206,25 @@ class LoopThread:
     # --- called on the loop ---
 
     def _spawn(self, function: Callable[[Any], Coroutine[Any, Any, None]], argument: Any, context: Any = None) -> None:
-        task = self._loop.create_task(function(argument), context=context)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        """Start a task, which must end with :meth:`_discard_task`."""
+        self._tasks.add(self._loop.create_task(function(argument), context=context))
+
+    def _discard_task(self) -> None:
+        # Not a done callback: its iteration of the loop would compete for the GIL with the caller that has just woken.
+        self._tasks.discard(asyncio_module().current_task(self._loop))
 
     async def _execute(self, operation: Operation[Any]) -> None:
+        has_outcome = await operation.run()
+        self._discard_task()
         # At program exit only daemon threads still wait, and they should end silently.
-        if await operation.run() and self.gone is None:
+        if has_outcome and self.gone is None:
             operation.lock.release()
 
     async def _close(self, resource: Openable) -> None:
         with suppress(BaseException):  # there is no caller to report it to
             await resource.aclose()
         self.resources.pop(resource, None)
+        self._discard_task()
 
     def _end(self) -> None:
         self.gone = "the program is exiting"
