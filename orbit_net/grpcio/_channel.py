@@ -158,7 +158,7 @@ class _Exchange(Exchange):
             channel._calls.add(self)
             if channel._closed:  # by another thread, which may have missed this call
                 self.abort(_CLOSED)
-            self.thread.begin(Operation(self.run, (), self.thread.threads))
+            self.thread.begin(Operation(self.run, (), self.thread.threads, cancellable=False))  # release() stops it
         return self
 
     def _serialized(self, requests: Iterator[Any]) -> Iterator[Payload]:

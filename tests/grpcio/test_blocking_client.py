@@ -4,6 +4,7 @@ import gc
 import inspect
 import pickle
 import queue
+import random
 import socket
 import threading
 from contextvars import ContextVar
@@ -13,12 +14,14 @@ import pytest
 from grpclib import GRPCError
 
 from orbit_net import grpcio, sync
+from orbit_net._rpc.sync.operation import Operation
 from orbit_net.client import BackoffPolicy, RoundRobin
 from orbit_net.server import current_call
 from orbit_net.status import Status
 from support.blocking import BlockingEchoStub
 from support.certificates import Site
 from support.echo import Echo, RawCodec
+from support.timeouts import HANG
 
 UNARY, COUNT, SUM, CHAT = (f"/test.Echo/{name}" for name in ("Unary", "Count", "Sum", "Chat"))
 
@@ -98,6 +101,27 @@ def test_ending_a_call_locally_cancels_its_handler(grpc, channel, service, how):
         future.cancel() if how == "cancel" else channel.close()
         assert (future.code(), future.cancelled()) == (grpc.StatusCode.CANCELLED, how == "cancel")
     assert service.events.get() == "cancelled"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_calls_end_alike_with_and_without_a_cancel_scope(seed, target, service, monkeypatch, caplog):
+    def outcome(how, payload):
+        with grpcio.insecure_channel(target, [("grpc.enable_http_proxy", 0)]) as channel:
+            request = {"echo": payload, "fail": b"fail", "expire": payload}.get(how, b"hang")
+            call = channel.unary_unary(UNARY).future(request, timeout=0 if how == "expire" else HANG)
+            if request == b"hang":
+                assert service.events.get(timeout=HANG) == "started"
+                call.cancel() if how == "cancel" else channel.close()
+                assert service.events.get(timeout=HANG) == "cancelled"
+            return call.code(), call.details(), call.trailing_metadata(), how == "echo" and call.result()
+
+    rng = random.Random(seed)
+    script = [(how, rng.randbytes(50)) for how in rng.sample(["echo", "fail", "expire", "cancel", "close"] * 2, 10)]
+    unscoped = [outcome(*step) for step in script]
+    monkeypatch.setattr("orbit_net.grpcio._channel.Operation", lambda *args, cancellable: Operation(*args))
+    assert [outcome(*step) for step in script] == unscoped
+    assert {code.name for code, *_ in unscoped} == {"OK", "NOT_FOUND", "DEADLINE_EXCEEDED", "CANCELLED"}
+    assert not caplog.records
 
 
 def test_deadline_ends_a_stream_that_is_not_read(grpc, channel):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import anyio
 import anyio.from_thread
@@ -22,15 +22,19 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
+_NO_SCOPE: Final = nullcontext()
+
 
 class Operation(Generic[Result]):
     """``await function(*args)``, run on the loop thread in a copy of the waiting thread's context.
 
-    If that thread works for a handler, the operation inherits the handler's deadline.
+    If that thread works for a handler, the operation inherits the handler's deadline. ``cancellable=False`` saves
+    the cost of a cancel scope, for an operation whose owner never calls :meth:`cancel`.
     """
 
     __slots__ = (
         "_args",
+        "_cancellable",
         "_cancelled",
         "_error",
         "_function",
@@ -41,7 +45,14 @@ class Operation(Generic[Result]):
         "lock",
     )
 
-    def __init__(self, function: Callable[..., Awaitable[Result]], args: tuple[Any, ...], threads: Threads) -> None:
+    def __init__(
+        self,
+        function: Callable[..., Awaitable[Result]],
+        args: tuple[Any, ...],
+        threads: Threads,
+        *,
+        cancellable: bool = True,
+    ) -> None:
         self.context = copy_context()
         self._function = function
         self._args = args
@@ -50,6 +61,7 @@ class Operation(Generic[Result]):
         self.lock.acquire()
         self._seconds = _seconds_left()
         self._scope: anyio.CancelScope | None = None
+        self._cancellable = cancellable
         self._cancelled = False
         self._error: BaseException | None = None
 
@@ -73,12 +85,11 @@ class Operation(Generic[Result]):
         claim_for_asyncio()
         if self._seconds is not None:
             inherited_deadline.set(anyio.current_time() + self._seconds)
-        with anyio.CancelScope() as scope:
-            self._scope = scope
+        with anyio.CancelScope() if self._cancellable else _NO_SCOPE as self._scope:
             try:
                 self._result = await self._function(*self._args)
             except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
-                if not scope.cancel_called:  # a cancelled operation has no waiting caller
+                if not self._cancelled:  # a cancelled operation has no waiting caller
                     if is_loop_shutdown(error):
                         return False
                     self._error = error
