@@ -10,7 +10,7 @@ from orbit_net._rpc.http2 import compression
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from orbit_net._rpc.server.call import ServerStream
 
@@ -21,7 +21,7 @@ def broadcast(message: Any, calls: Iterable[Call], *, compress: bool = True, max
     """Queue one message on many calls, like :meth:`~ServerStream.send_nowait`, and return those that did not take it.
 
     The message is encoded once per format and compressed once per algorithm. Only a call with an interceptor that sees
-    messages encodes it again. If encoding raises an error, no call gets the message.
+    messages gets a copy, and encodes that. If encoding raises an error, no call gets the message.
     """
     encoded: dict[tuple[int, Any], bytes] = {}
     calls, found = list(calls), []
@@ -34,12 +34,15 @@ def broadcast(message: Any, calls: Iterable[Call], *, compress: bool = True, max
                 data = encoded[key] = call._encode(message)
         found.append(data)
     compressed: dict[tuple[bytes, str], bytes] = {}
+    copies: dict[tuple[int, Any], Callable[[], Any]] = {}
     refused = []
     for call, data in zip(calls, found, strict=True):
         if data is None or not call._has_room(max_queued):
             refused.append(call)
         elif call._hooks.sees_messages:
-            call._offer(message, data, compress)
+            if (key := (id(call._context), call._reply_type)) not in copies:
+                copies[key] = call._snapshot(message, data)
+            call._offer(copies[key], len(data), compress)
         else:
             if compress and (name := call._compression) is not None:
                 if (data, name) not in compressed:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from dataclasses import replace
 from functools import cache, partial
 from inspect import isawaitable
@@ -428,6 +428,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         # After the interceptors and hooks, so that a call they reject gets a trailers-only response.
         if self._context.settings.response_headers == "at-once" and (self._client_streaming or self._server_streaming):
             await self._open_response(_ON_HANDLER_START)
+        if self._hooks.sees_messages:
+            self._variables = copy_context()
         await func(self)
         # The call keeps its deadline and its place in a concurrency limit until a large last message is mostly sent.
         if self._senders is not None:
@@ -500,6 +502,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         if self._offers is not None:
             self._offers.close()
             self._offers = None
+        if self._variables is not None:
+            self._variables = None  # it refers to this call
         if self._watches_drain:
             self._context.drain.remove(self)
         self._stream.on_failure = None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
+from contextvars import Context, copy_context
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar
 
 import anyio
@@ -12,8 +12,7 @@ from grpclib.exceptions import GRPCError
 from h2.errors import ErrorCodes
 from multidict import MultiDictProxy
 
-from orbit_net._base.aio.backend import current_backend, is_loop_shutdown
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.backend import is_loop_shutdown
 from orbit_net._base.aio.user_errors import is_silent, reraise_fatal
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._rpc.http2 import compression as codings
@@ -21,6 +20,7 @@ from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net._rpc.interceptor import Hooked
 from orbit_net._rpc.senders import Senders
+from orbit_net._rpc.server.offers import Offers, snapshot
 from orbit_net._rpc.server.response import (
     NO_FIELDS,
     OK_TRAILERS,
@@ -32,11 +32,11 @@ from orbit_net.errors import EncodeError, LocalProtocolError, MessageTypeError
 from orbit_net.status import Status, status_in
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.metadata import MetadataLike, MetadataValue
-    from orbit_net._rpc.interceptor import CallHooks
+    from orbit_net._rpc.interceptor import CallHooks, MessageHook
     from orbit_net._rpc.server.context import ServerContext
     from orbit_net._rpc.server.grpclib_events import ServerEvents
     from orbit_net._rpc.server.load import Load, OrcaLoadReport
@@ -75,6 +75,8 @@ class Responder(Hooked, Generic[Reply]):
     _sent = 0
     _senders: Senders | None = None
     _offers: Offers | None = None
+    _variables: Context | None = None
+    """The handler's context, for the hooks of offered messages."""
     _status: tuple[Status, str | None] | None = None
     _load: OrcaLoadReport | None = None
     _server_load: Load | None = None
@@ -194,8 +196,8 @@ class Responder(Hooked, Generic[Reply]):
         """Queue one message without waiting, for a publisher that must not be held up by a slow subscriber.
 
         Return False, having sent nothing, if the call has ended, if it has more than ``max_queued`` bytes queued, or if
-        a :meth:`send_message` is waiting. Any task of the event loop may call it. Interceptors see the message a moment
-        later, so do not change it afterwards. Raises :class:`EncodeError` if it does not match its type.
+        a :meth:`send_message` is waiting. Any task of the event loop may call it. Interceptors see a copy a moment
+        later, in this call's context. Raises :class:`EncodeError` if the message does not match its type.
         """
         if not self._context.timers._is_home():  # noqa: SLF001
             raise LocalProtocolError("send_nowait() must be called in the thread of the server's event loop")
@@ -203,7 +205,7 @@ class Responder(Hooked, Generic[Reply]):
             return False
         data = self._encode(message)
         if self._hooks.sees_messages:
-            self._offer(message, data, compress)
+            self._offer(self._snapshot(message, data), len(data), compress)
         else:
             self._queue(data, compress)
         return True
@@ -213,11 +215,21 @@ class Responder(Hooked, Generic[Reply]):
         queued = self._stream.queued_bytes + (0 if offers is None else offers.size)
         return not (self._finished or queued > max_queued or (senders is not None and senders.waiting))
 
-    def _offer(self, message: Reply, data: bytes, compress: bool) -> None:
+    def on_send(self, hook: MessageHook) -> None:
+        """Call ``hook(message)`` with each message that is sent, and send what it returns."""
+        super().on_send(hook)
+        if self._variables is None and not self._finished:
+            self._variables = copy_context()
+
+    def _snapshot(self, message: Reply, data: bytes) -> Callable[[], Reply]:
+        return snapshot(message, self._reply_type, data, self._context.codec)
+
+    def _offer(self, copy: Callable[[], Reply], size: int, compress: bool) -> None:
         if (offers := self._offers) is None:
             offers = self._offers = Offers(self._send_through_hooks, self._fail_offers)
             self._senders = self._senders or Senders()
-        offers.add(message, len(data) + PREFIX_SIZE, compress=compress)
+        context = copy_context() if self._variables is None else self._variables
+        offers.add(copy, size + PREFIX_SIZE, context, compress=compress)
 
     async def _fail_offers(self, error: BaseException) -> None:
         """End the call, because a hook has failed on a message of :meth:`send_nowait`."""
@@ -533,58 +545,3 @@ class Responder(Hooked, Generic[Reply]):
             reraise_fatal(error)
             _log.exception("failed to build the load report for %s", self.method)
             return None
-
-
-class Offers:
-    """The messages of ``send_nowait`` that still have to pass the call's async hooks.
-
-    A task of its own passes them to ``send(message, compress)`` in order. ``size`` is their encoded size in bytes,
-    which the caller bounds. An exception of ``send`` goes to ``fail``.
-    """
-
-    __slots__ = ("_emptied", "_fail", "_messages", "_scope", "_send", "_task", "size")
-
-    def __init__(
-        self, send: Callable[[Any, bool], Awaitable[None]], fail: Callable[[BaseException], Awaitable[None]]
-    ) -> None:
-        self.size = 0
-        self._send = send
-        self._fail = fail
-        self._messages: deque[tuple[Any, bool, int]] = deque()
-        self._emptied = Signal()
-        self._scope: anyio.CancelScope | None = None
-        self._task: object = None
-
-    def add(self, message: Any, size: int, *, compress: bool) -> None:
-        """Queue a message of ``size`` bytes. Does not block."""
-        self._messages.append((message, compress, size))
-        self.size += size
-        if self._scope is None:
-            self._scope = anyio.CancelScope()
-            self._task = current_backend().spawn(self._run, self._scope)
-
-    async def _run(self, scope: anyio.CancelScope) -> None:
-        try:
-            with scope:
-                try:
-                    while self._messages:
-                        message, compress, size = self._messages.popleft()
-                        await self._send(message, compress)
-                        self.size -= size
-                except Exception as error:  # noqa: BLE001 - user code, with no caller to raise it to
-                    await self._fail(error)
-        finally:
-            self._messages.clear()
-            self.size, self._scope = 0, None
-            self._emptied.set()
-
-    async def wait_sent(self) -> None:
-        """Wait until no message is left."""
-        while self._scope is not None:
-            await self._emptied.wait()
-
-    def close(self) -> None:
-        """Discard the remaining messages, because the call has ended."""
-        self._messages.clear()
-        if self._scope is not None:
-            self._scope.cancel()

@@ -4,6 +4,8 @@ import asyncio
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
+from contextvars import ContextVar
+from functools import partial
 from random import Random
 from unittest import mock
 
@@ -11,9 +13,14 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
+from orbit_net._rpc.server.offers import snapshot
+from orbit_net.codec import Codec, MessageCodec
 from orbit_net.errors import LocalProtocolError, RpcError
+from orbit_net.proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponse
+from orbit_net.proto.grpc.health.v1.services import HealthBase, HealthStub
 from orbit_net.server import ServerSettings, broadcast, current_call
 from orbit_net.status import Status
+from orbit_net.testing import ChannelFor
 from support.echo import Echo, RawCodec
 from support.memory import in_memory
 from support.settle import assert_no_leaks, turns, until
@@ -244,3 +251,67 @@ async def test_broadcast_encodes_and_compresses_once_and_sends_nothing_after_an_
             pool.submit(broadcast, b"x", room.calls).result()
         room.closing.set()
         assert [reply async for reply in one] == [reply async for reply in two] == [PIECE]
+
+
+publishers = pytest.mark.parametrize(
+    "publish", [broadcast, lambda one, calls: [call.send_nowait(one) for call in calls]], ids=["broadcast", "nowait"]
+)
+
+
+@publishers
+async def test_hooks_of_offered_messages_run_in_the_context_of_their_own_call(publish):
+    user, names, room = ContextVar("user"), iter([b"ann", b"bob"]), Room()
+
+    async def sign(call, proceed):
+        async def hook(message):
+            assert current_call() is call
+            return message + user.get()
+
+        call.on_send(hook)
+        await proceed(call)
+
+    async def authenticate(call, proceed):
+        user.set(next(names))
+        await proceed(call)
+
+    async with in_memory(room, server_interceptors=[sign, authenticate]) as (_, _, stub):
+        async with stub.count(b"") as one, stub.count(b"") as two:
+            await until(lambda: len(room.calls) == 2)
+            user.set(b"publisher")
+            publish(b"for ", room.calls)
+            room.closing.set()
+            assert sorted([reply for stream in (one, two) async for reply in stream]) == [b"for ann", b"for bob"]
+
+
+@publishers
+@pytest.mark.parametrize("codec", [Codec(), MessageCodec()], ids=["usual", "other"])
+async def test_neither_the_publisher_nor_a_hook_can_change_what_others_are_offered(publish, codec):
+    calls, closing = [], anyio.Event()
+
+    class Watched(HealthBase):
+        async def watch(self, request):
+            calls.append(current_call())
+            calls[-1].on_send(increment)
+            await closing.wait()
+
+    async def increment(message):
+        message.status += 1
+        return message
+
+    async with ChannelFor([Watched()], codec) as channel:
+        watch = partial(HealthStub(channel).watch, HealthCheckRequest())
+        async with watch() as one, watch() as two:
+            await until(lambda: len(calls) == 2)
+            message = HealthCheckResponse()
+            for message.status in (0, 1):
+                publish(message, calls)
+            closing.set()
+            assert [[reply.status async for reply in stream] for stream in (one, two)] == [[1, 2], [1, 2]]
+
+
+async def test_snapshot_of_a_custom_message_is_independent():
+    message = {"values": [1]}
+    copy = snapshot(message, dict, b"", RawCodec())
+    message["values"].append(2)
+    copy()["values"].append(3)
+    assert copy() == {"values": [1]}
