@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .inputs import Inputs
     from .parameters import Parameters
 
-__all__ = ["generate_into", "obsolete_stubs", "orphans", "removed_types"]
+__all__ = ["generate_into", "obsolete_stubs", "orphans", "removed_arrays", "removed_types"]
 
 _USED_BUILTINS: Final = {"DeprecationWarning", "bool", "bytes", "dict", "float", "int", "list", "str", "super"}
 _CLASS: Final = re.compile(r"^class (\w+)\(", re.MULTILINE)
@@ -87,6 +87,13 @@ def removed_types(files: Mapping[str, str], directory: Path) -> Iterator[tuple[s
             before, after = ({proto for _, proto in _TYPE.findall(text)} for text in (old, new))
             if before - after:
                 yield path, sorted(before - after)
+
+
+def removed_arrays(files: Mapping[str, str], directory: Path) -> Iterator[tuple[str, list[str]]]:
+    """Yield each module that ``files`` would replace, with the fields that would no longer be arrays."""
+    for path, new in files.items():
+        if gone := set(arrays_of(generated_text(directory / path))).difference(arrays_of(new)):
+            yield path, sorted(gone)
 
 
 class _Folder:

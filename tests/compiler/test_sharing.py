@@ -127,4 +127,5 @@ def test_arrays_stay_until_a_run_that_is_given_their_proto_omits_them(here):
     assert "'A.x' matches no repeated field" in here.errors
     assert "there are a.A.x" in here.errors
     assert here.gen("a.proto") == 0
+    assert "no longer an array: a.A.x" in here.errors
     assert 'x: "list[float]"' in Path("out/a/__init__.py").read_text("utf-8")

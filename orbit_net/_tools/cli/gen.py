@@ -243,10 +243,10 @@ def _state(path: Path, is_wanted: bool) -> str:
 
 def _write(files: Mapping[str, str], inputs: Inputs, options: argparse.Namespace) -> int:
     from orbit_net.compiler import files_losing_messages, write  # noqa: PLC0415
-    from orbit_net.compiler.sharing import obsolete_stubs, orphans, removed_types  # noqa: PLC0415
+    from orbit_net.compiler.sharing import obsolete_stubs, orphans, removed_arrays, removed_types  # noqa: PLC0415
 
     lost = files_losing_messages(files, options.out)
-    removed = list(removed_types(files, options.out))
+    removed, lists = list(removed_types(files, options.out)), list(removed_arrays(files, options.out))
     for name in write(files, options.out, prune=options.prune):
         print(printable(str(options.out / name)))
     for name in obsolete_stubs(files, inputs, options.out, options.module):
@@ -254,6 +254,8 @@ def _write(files: Mapping[str, str], inputs: Inputs, options: argparse.Namespace
         _report([f"{options.out / name}: removed, because its protos have no service now"])
     for name, types in removed:
         _report([f"{options.out / name}: now without {', '.join(types)}, which this run's protos do not declare"])
+    for name, fields in lists:
+        _report([f"{options.out / name}: no longer an array: {', '.join(fields)}; pass --arrays to keep it one"])
     for name, protos in lost.items():
         _report([f"{options.out / name}: now without {', '.join(protos)}, which this run was not given"])
     for name in orphans(files, inputs, options.out):
