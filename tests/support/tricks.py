@@ -26,6 +26,7 @@ OWN_CLASSES = {
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/schema.py",
     "_rpc/codec/compilation.py",
+    "_rpc/codec/deferred.py",
     "_rpc/codec/fields.py",
     "_rpc/codec/oneofs.py",
     "_rpc/codec/replace.py",

@@ -59,7 +59,7 @@ class _Pending:
         cls, fields = self._cls, {name: declare() for name, declare in self._declared.items()}
         added = oneof_attributes(cls, fields, has_constructor=True)
         body = {
-            "__annotations__": get_annotations(cls),
+            "__annotations__": {name: hint for name, hint in get_annotations(cls).items() if name in fields},
             "__doc__": None if "__doc__" in self._names else cls.__doc__,
             "__module__": cls.__module__ if cls.__module__ in sys.modules else __name__,
             "__post_init__": None,
