@@ -1,5 +1,6 @@
 """Many threads at once. With the GIL off (``make python-3.14t``) they run in parallel."""
 
+import pickle
 import sys
 import sysconfig
 from concurrent.futures import ThreadPoolExecutor
@@ -10,12 +11,17 @@ import anyio
 import betterproto2
 import pytest
 
+from orbit_net._base.aio.backend import current_backend
+from orbit_net.health import HealthRegistry, ServingStatus
+from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.message import Message
 from orbit_net.observe import observe
 from orbit_net.telemetry.metrics import INSTRUMENTS, Metrics
 from orbit_net.telemetry.registry import Tallies
 from support.blocking import serving
 from support.echo import running
+from support.settle import until
+from support.timeouts import HANG
 
 THREADS = 8
 
@@ -81,3 +87,67 @@ def test_concurrent_first_use_of_a_message_class_is_thread_safe():
         return Fresh.from_json(Fresh.parse(bytes(Fresh(number=number))).to_json()).number
 
     assert in_threads(work) == list(range(THREADS))
+
+
+def test_event_loops_in_other_threads_do_not_evict_the_cached_backend(anyio_backend):
+    barrier = Barrier(THREADS)
+
+    async def main():
+        first = current_backend()
+        barrier.wait(HANG)
+        return current_backend() is first
+
+    assert all(in_threads(lambda _: anyio.run(main, backend=anyio_backend)))
+
+
+def test_health_change_wakes_the_watchers_of_all_event_loops(anyio_backend):
+    registry, waiting = HealthRegistry(), []
+
+    async def watch(seen):
+        async for status in registry.watch("", until=lambda: len(seen) == 2):
+            seen.append(status)
+
+    async def main(number):
+        seen = []
+        with anyio.fail_after(HANG):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(watch, seen)
+                await anyio.wait_all_tasks_blocked()
+                waiting.append(number)
+                if number == 0:
+                    await until(lambda: len(waiting) == THREADS)
+                    registry.set("", ServingStatus.NOT_SERVING)
+        return seen
+
+    expected = [ServingStatus.SERVING, ServingStatus.NOT_SERVING]
+    assert in_threads(lambda number: anyio.run(main, number, backend=anyio_backend)) == [expected] * THREADS
+
+
+@pytest.mark.slow
+def test_concurrency_limit_holds_across_event_loops_whose_calls_are_cancelled(anyio_backend):
+    limit, inside, peaks = ConcurrencyLimit(2, queue=2 * THREADS), set(), []
+
+    async def handle(call):
+        inside.add(call)
+        try:
+            peaks.append(len(inside))
+            await anyio.lowlevel.checkpoint()
+        finally:
+            inside.remove(call)
+
+    async def main():
+        with anyio.fail_after(HANG):
+            for _ in range(100):
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(limit, object(), handle)
+                    await limit(object(), handle)
+                    tasks.cancel_scope.cancel()
+
+    in_threads(lambda _: anyio.run(main, backend=anyio_backend))
+    assert len(peaks) >= 100 * THREADS
+    assert (max(peaks), limit.active, limit.waiting, limit.shed) == (2, 0, 0, 0)
+
+
+def test_health_registry_and_concurrency_limit_can_be_sent_to_a_worker_process():
+    registry, limit = pickle.loads(pickle.dumps((HealthRegistry(), ConcurrencyLimit(3))))
+    assert (registry.get(""), limit.limit) == (ServingStatus.SERVING, 3)

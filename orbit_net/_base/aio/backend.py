@@ -9,10 +9,11 @@ from __future__ import annotations
 import inspect
 import signal
 import sys
+import threading
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
 import anyio.lowlevel
@@ -213,7 +214,8 @@ class EventLoop:
         if self.is_here():
             function()
         elif not self.has_ended():
-            self.call_soon(function)
+            with suppress(RuntimeError):  # it has closed since
+                self.call_soon(function)
 
     def has_ended(self) -> bool:
         """Return whether this event loop has closed."""
@@ -229,15 +231,18 @@ class EventLoop:
         return False
 
 
-_last: EventLoop | None = None
+class _LastBackend(threading.local):
+    backend: EventLoop | None = None
+
+
+_last: Final = _LastBackend()
 
 
 def current_backend() -> EventLoop:
-    """Return the backend of the running event loop. The last one is cached, since most programs have one loop."""
-    global _last
-    here = _last
+    """Return the backend of the running event loop. Each thread caches its last one."""
+    here = _last.backend
     if here is None or not here.is_here():
-        here = _last = EventLoop()
+        here = _last.backend = EventLoop()
     return here
 
 

@@ -9,16 +9,22 @@ import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.fork import fork_safe_lock
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, whole
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from orbit_net._base.aio.backend import EventLoop
     from orbit_net._rpc.server.call import ServerStream
 
 
 _ALLOWED: Final = (Status.RESOURCE_EXHAUSTED, Status.UNAVAILABLE)
+
+_counting: Final = fork_safe_lock()
+"""Held while slots and queues change. One for all limits, so that they can be pickled for worker processes."""
 
 
 @set_module("orbit_net.interceptors")
@@ -27,8 +33,8 @@ class ConcurrencyLimit:
 
     A rejected call fails immediately with ``status``: RESOURCE_EXHAUSTED, or UNAVAILABLE to make clients retry
     elsewhere. The queue is FIFO; a call leaves it when it is cancelled or its deadline passes. Several servers can
-    share one limit. For monitoring, ``active`` and ``waiting`` count the running and queued calls, and ``shed`` all
-    calls rejected so far.
+    share one limit, also in different threads. For monitoring, ``active`` and ``waiting`` count the running and queued
+    calls, and ``shed`` all calls rejected so far.
 
     Put it after authentication, or unauthenticated calls use up the limit.
     """
@@ -43,7 +49,7 @@ class ConcurrencyLimit:
         self.active = 0
         self.shed = 0
         self._status = status
-        self._queue: deque[anyio.Event] = deque()
+        self._queue: deque[tuple[EventLoop, anyio.Event]] = deque()
 
     @property
     def waiting(self) -> int:
@@ -61,33 +67,38 @@ class ConcurrencyLimit:
             self._leave()
 
     async def _enter(self) -> None:
-        if self.active < self.limit:
-            self.active += 1
-            return
-        # Shed early: an unbounded queue would make every call late under overload.
-        if len(self._queue) >= self.queue:
-            self.shed += 1
-            raise GRPCError(
-                self._status, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
-            )
-        turn = anyio.Event()
-        self._queue.append(turn)
+        with _counting:
+            if self.active < self.limit:
+                self.active += 1
+                return
+            # Shed early: an unbounded queue would make every call late under overload.
+            if len(self._queue) >= self.queue:
+                self.shed += 1
+                raise GRPCError(
+                    self._status, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
+                )
+            turn = anyio.Event()
+            waiter = current_backend(), turn
+            self._queue.append(waiter)
         try:
             await turn.wait()
         except BaseException:
-            if turn.is_set():  # it got a slot just before the cancellation
-                self._leave()
-            else:
-                self._queue.remove(turn)
+            with _counting:
+                if waiter in self._queue:
+                    self._queue.remove(waiter)
+                else:  # it got a slot just before the cancellation
+                    self._leave()
             raise
 
     def _leave(self) -> None:
         """Release a slot. Invariant: no call is queued while a slot is free."""
-        if self._queue:
-            # Hand the slot over directly. If it were freed, a new call could take it and starve the queue.
-            self._queue.popleft().set()
-        else:
-            self.active -= 1
+        with _counting:
+            if self._queue:
+                # Hand the slot over directly. If it were freed, a new call could take it and starve the queue.
+                loop, turn = self._queue.popleft()
+                loop.call(turn.set)
+            else:
+                self.active -= 1
 
     def __repr__(self) -> str:
         return f"<ConcurrencyLimit {self.active} of {self.limit} active, {self.waiting} waiting, {self.shed} shed>"
