@@ -25,6 +25,8 @@ except ModuleNotFoundError as error:
 
 from orbit_net._base.observe.histogram import Histogram
 from orbit_net._base.permissions import DIRECTORY
+from orbit_net._rpc.server.worker_program import in_worker_thread
+from orbit_net.errors import ConfigurationError
 from orbit_net.telemetry.http_page import HttpPage
 from orbit_net.telemetry.metrics import INSTRUMENTS, Metrics
 from orbit_net.telemetry.multiprocess import MultiprocessExporter
@@ -133,6 +135,8 @@ def worker_metrics(
 ) -> MetricsServer:
     """Expose this process's metrics through another process's :func:`metrics_server` with the same directory.
 
+    Raises :class:`ConfigurationError` in a worker thread, whose calls :func:`metrics_server` already counts.
+
     Example::
 
         @asynccontextmanager
@@ -143,6 +147,10 @@ def worker_metrics(
         async with metrics_server("127.0.0.1:9464", workers="/run/shop"):
             await serve_workers(make_server, "0.0.0.0:50051")
     """
+    if in_worker_thread.get():
+        raise ConfigurationError(
+            "worker_metrics is for worker processes: with threads=True, enter only metrics_server, around serve_workers"
+        )
     os.makedirs(folder, DIRECTORY, exist_ok=True)
     return metrics_server(page_address(folder), metrics=metrics, registry=registry)
 

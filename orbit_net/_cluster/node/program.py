@@ -88,17 +88,22 @@ def _worker_server(place: str, form: str, web: WebSettings | None) -> AbstractAs
 
 
 async def serve_module(
-    place: str, address: str, *, workers: int = 1, form: str = "text", web: WebSettings | None = None
+    place: str,
+    address: str,
+    *,
+    workers: int = 1,
+    threads: bool = False,
+    form: str = "text",
+    web: WebSettings | None = None,
 ) -> None:
-    """Serve the application ``MODULE:OBJECT`` in ``workers`` processes until a signal arrives.
+    """Serve the application ``MODULE:OBJECT`` in ``workers`` processes or threads until a signal arrives.
 
     ``form`` is the workers' log format, as in :func:`log_to_stderr`.
     """
     if workers > 1:
         new_server(place, web)  # report an invalid application once, not in each worker
-        await serve_workers(
-            partial(_worker_server, place, form, web), address, workers=workers, task_status=_Listening()
-        )
+        factory = partial(new_server, place, web) if threads else partial(_worker_server, place, form, web)
+        await serve_workers(factory, address, workers=workers, threads=threads, task_status=_Listening())
     else:
         async with new_server(place, web) as server:
             await server.serve(address, task_status=_Listening())

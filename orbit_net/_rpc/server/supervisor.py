@@ -1,4 +1,4 @@
-"""The supervisor of worker processes that share one address: start, restart, rolling restart and shutdown."""
+"""The supervisor of worker processes or threads on one address: start, restart, rolling restart and shutdown."""
 
 from __future__ import annotations
 
@@ -8,7 +8,11 @@ import pickle
 import signal
 import socket
 import sys
+from abc import ABC, abstractmethod
 from contextlib import suppress
+from contextvars import Context
+from math import inf
+from threading import Thread
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -16,9 +20,18 @@ from anyio import TASK_STATUS_IGNORED
 
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.fork import close_in_child
-from orbit_net._base.validation import duration, whole
+from orbit_net._base.validation import duration, instance, whole
 from orbit_net._rpc.server.signals import SignalWatch, check_thread
-from orbit_net._rpc.server.worker_program import BLOCKED_SIGNALS, CLOSE, DRAIN, FAILED, SERVING, WorkerPlan, run_worker
+from orbit_net._rpc.server.worker_program import (
+    BLOCKED_SIGNALS,
+    CLOSE,
+    DRAIN,
+    FAILED,
+    SERVING,
+    WorkerPlan,
+    run_worker,
+    run_worker_thread,
+)
 from orbit_net._rpc.transport.address import parse_address
 from orbit_net._rpc.transport.shared_address import ProcessSockets, SharedAddress
 from orbit_net.errors import ConfigurationError
@@ -38,15 +51,16 @@ _WORKER_POLL: Final = 1.0
 """Seconds between liveness checks. A worker's sentinel does not fire if its own children have inherited it."""
 _EXIT_DELAY: Final = 0.01
 """The approximate delay in seconds between the sentinel firing and the exit code being available."""
+_EXIT_TIMEOUT: Final = 5.0
+"""Seconds that a worker gets to exit before it is killed."""
+_EXIT_POLL: Final = 0.02
+"""Seconds between checks whether the last workers have exited."""
 
 
-class WorkerProcess:
-    """One worker process. ``serving`` is true once it accepts connections, which also sets ``changed``.
+class Worker(ABC):
+    """A handle on one worker. ``serving`` is true once it accepts connections, which sets ``changed``."""
 
-    Workers are spawned: forking a process with a running event loop would copy half of that loop.
-    """
-
-    def __init__(self, number: int, plan: WorkerPlan, sockets: ProcessSockets, changed: Signal) -> None:
+    def __init__(self, number: int, changed: Signal) -> None:
         self.number = number
         self.serving = False
         self.reason = ""
@@ -55,16 +69,12 @@ class WorkerProcess:
         self._control, self._child_control = socket.socketpair()
         self._control.setblocking(False)
         close_in_child(self._control)  # or the worker would not notice that the supervisor has ended
-        from multiprocessing import get_context  # noqa: PLC0415 - only needed with workers
-
-        arguments = (plan, sockets, self._child_control)
-        self._process = get_context("spawn").Process(target=run_worker, args=arguments, name=f"worker-{number}")
 
     async def run(self) -> None:
-        """Start the process and wait until it exits. Cancellation leaves it running."""
+        """Start the worker and wait until it exits. Cancellation leaves it running."""
         try:
             self._start()
-        except OSError as error:  # out of processes or memory
+        except (OSError, RuntimeError) as error:  # out of processes, threads, descriptors or memory
             self.reason = str(error)
             return
         async with anyio.create_task_group() as tasks:
@@ -72,26 +82,6 @@ class WorkerProcess:
             await self._wait()
             tasks.cancel_scope.cancel()
         self._read()  # it may have reported an error just before it exited
-
-    def _start(self) -> None:
-        # The child inherits this mask, so signals stay pending until it has installed its handlers.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED_SIGNALS)
-        try:
-            self._process.start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
-            self._child_control.close()
-
-    @property
-    def is_alive(self) -> bool:
-        """Whether the process has started and not exited."""
-        return self._process.pid is not None and self._process.exitcode is None
-
-    async def _wait(self) -> None:
-        while self.is_alive:
-            with anyio.move_on_after(_WORKER_POLL):
-                await anyio.wait_readable(self._process.sentinel)
-                await anyio.sleep(_EXIT_DELAY)
 
     async def _receive(self) -> None:
         with suppress(anyio.ClosedResourceError):
@@ -122,9 +112,73 @@ class WorkerProcess:
         self._order(CLOSE)
 
     def _order(self, order: bytes) -> None:
+        with suppress(OSError):  # it has exited
+            self._control.send(order)
+
+    def release(self) -> None:
+        """Close the control socket after the worker has exited. Idempotent."""
+        if self._control.fileno() != -1:
+            anyio.notify_closing(self._control)
+            self._control.close()
+
+    @abstractmethod
+    def _start(self) -> None: ...
+
+    @abstractmethod
+    async def _wait(self) -> None:
+        """Wait until :attr:`is_alive` is false."""
+
+    @property
+    @abstractmethod
+    def is_alive(self) -> bool:
+        """Whether the worker has started and not exited."""
+
+    @abstractmethod
+    def kill(self) -> None:
+        """Make :attr:`is_alive` false soon, without the worker's cooperation. Does not wait."""
+
+    @property
+    @abstractmethod
+    def end(self) -> str:
+        """How the worker ended, for log messages."""
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self}, {'serving' if self.serving else 'starting'}>"
+
+
+class WorkerProcess(Worker):
+    """A worker in a spawned process: forking a process with a running event loop would copy half of that loop."""
+
+    def __init__(self, number: int, plan: WorkerPlan, sockets: ProcessSockets, changed: Signal) -> None:
+        super().__init__(number, changed)
+        from multiprocessing import get_context  # noqa: PLC0415 - only needed with workers
+
+        arguments = (plan, sockets, self._child_control)
+        self._process = get_context("spawn").Process(target=run_worker, args=arguments, name=f"worker-{number}")
+
+    def _start(self) -> None:
+        # The child inherits this mask, so signals stay pending until it has installed its handlers.
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED_SIGNALS)
+        try:
+            self._process.start()
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+            self._child_control.close()
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process has started and not exited."""
+        return self._process.pid is not None and self._process.exitcode is None
+
+    async def _wait(self) -> None:
+        while self.is_alive:
+            with anyio.move_on_after(_WORKER_POLL):
+                await anyio.wait_readable(self._process.sentinel)
+                await anyio.sleep(_EXIT_DELAY)
+
+    def _order(self, order: bytes) -> None:
         if self.serving:
-            with suppress(OSError):  # it has exited
-                self._control.send(order)
+            super()._order(order)
         elif self.is_alive:
             self._process.terminate()  # it has no calls yet, and may take long to read its control socket
 
@@ -135,9 +189,7 @@ class WorkerProcess:
 
     def release(self) -> None:
         """Close the control socket after the process has exited. Idempotent."""
-        if self._control.fileno() != -1:
-            anyio.notify_closing(self._control)
-            self._control.close()
+        super().release()
         self._child_control.close()
 
     @property
@@ -152,8 +204,82 @@ class WorkerProcess:
     def __str__(self) -> str:
         return f"worker {self.number} (process {self._process.pid})"
 
-    def __repr__(self) -> str:
-        return f"<WorkerProcess {self}, {'serving' if self.serving else 'starting'}>"
+
+class WorkerThread(Worker):
+    """A worker in a thread of this process. Like a process, it owns duplicates of the listening sockets.
+
+    A thread cannot be killed, so one that does not exit is abandoned: it is a daemon, and the process can exit without
+    it. Its listening sockets are added to ``stranded``. If its event loop runs again, all its tasks are cancelled.
+    """
+
+    def __init__(
+        self, number: int, plan: WorkerPlan, sockets: ProcessSockets, changed: Signal, stranded: list[socket.socket]
+    ) -> None:
+        super().__init__(number, changed)
+        self._shared, self._stranded = sockets, stranded
+        self._sockets = ProcessSockets([], [])
+        self._abandoned = False
+        self._start_deadline = inf
+        # Whether a thread inherits context variables depends on the build of Python. A process inherits none.
+        arguments = (run_worker_thread, plan, self._sockets, self._child_control)
+        self._thread = Thread(target=Context().run, args=arguments, name=f"orbit_net-server-{number}", daemon=True)
+
+    def _start(self) -> None:
+        close_in_child(self._child_control)
+        for copies, originals in ((self._sockets.own, self._shared.own), (self._sockets.others, self._shared.others)):
+            for raw in originals:
+                copies.append(raw.dup())
+                close_in_child(copies[-1])
+        self._thread.start()
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the thread has started, and has neither exited nor been abandoned."""
+        return self._thread.is_alive() and not self._abandoned
+
+    async def _receive(self) -> None:
+        await super()._receive()
+        self._changed.set()
+
+    async def _wait(self) -> None:
+        while self.is_alive:
+            if not self.serving and anyio.current_time() >= self._start_deadline:
+                self.kill()
+            # The thread closes its control socket just before it exits.
+            elif self._read() and self._start_deadline == inf:
+                await self._changed.wait()
+            else:
+                await anyio.sleep(_EXIT_POLL)
+
+    def _order(self, order: bytes) -> None:
+        super()._order(order)
+        if not self.serving:  # it has no calls, so a factory that blocks does not get the grace period
+            self._start_deadline = min(self._start_deadline, anyio.current_time() + _EXIT_TIMEOUT)
+            self._changed.set()
+
+    def kill(self) -> None:
+        """Abandon the thread. Does not wait."""
+        if self.is_alive:
+            _log.warning("%s did not stop and is abandoned: its factory, a handler or its cleanup is blocked", self)
+            self._abandoned = True
+            self._stranded += [*self._sockets.own, *self._sockets.others]
+            self._changed.set()
+
+    def release(self) -> None:
+        """Close the control socket, and the thread's sockets if it never started. Idempotent."""
+        super().release()
+        if self._thread.ident is None:
+            for raw in (self._child_control, *self._sockets.own, *self._sockets.others):
+                raw.close()
+
+    @property
+    def end(self) -> str:
+        """How the thread ended, for log messages."""
+        outcome = "did not start" if self._thread.ident is None else "exited"
+        return f"{outcome} ({self.reason})" if self.reason else outcome
+
+    def __str__(self) -> str:
+        return f"worker {self.number} (thread {self._thread.native_id})"
 
 
 _STABLE_UPTIME: Final = 10.0
@@ -179,34 +305,35 @@ class Restarts:
         return f"<Restarts after {self.failures} failures>"
 
 
-_EXIT_TIMEOUT: Final = 5.0
-"""Seconds that a worker gets to exit before it is killed."""
-
-_EXIT_POLL: Final = 0.02
-"""Seconds between checks whether the last workers have exited."""
-
-
 async def serve_workers(
     factory: ServerFactory,
     address: str,
     *,
     workers: int | None = None,
+    threads: bool = False,
     grace: float | timedelta = 30.0,
     backlog: int = 1_024,
     backend_options: Mapping[str, Any] | None = None,
     task_status: TaskStatus[list[str]] = TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve on ``address`` with several worker processes. Needs the main thread, and Linux or macOS.
+    """Serve on ``address`` with several worker processes or threads. Needs the main thread, and Linux or macOS.
 
     A worker that exits is restarted. SIGTERM or SIGINT drains all workers, a second signal stops them immediately, and
     then this returns. SIGHUP starts a rolling restart: each worker serves until its replacement does, and then drains.
     If a replacement fails to start, the remaining workers are kept. Cancellation stops all workers immediately.
 
+    With ``threads``, each worker is an event loop in a thread of this process. Handlers then run in parallel and share
+    the process's memory, so guard shared state with a ``threading.Lock``, and create channels and other objects that
+    belong to an event loop in the factory. Only free-threaded Python runs them on several cores; with a GIL, a warning
+    is logged. A thread that is still blocked 10 seconds after ``grace`` is abandoned.
+
     Args:
-        factory: Called in each worker; returns the server, or an async context manager that yields it. It must be a
-            module-level function, and the program must start under ``if __name__ == "__main__":``.
+        factory: Called in each worker; returns the server, or an async context manager that yields it. For
+            processes it must be a module-level function, and the program must start under
+            ``if __name__ == "__main__":``. Threads start one after another, each with empty context variables.
         address: Where to listen.
-        workers: The number of processes. The default is one per available CPU.
+        workers: The number of processes or threads. The default is one per available CPU.
+        threads: Run the workers as threads instead of processes.
         grace: Seconds that open calls get to finish in a drain.
         backlog: The length of the accept queue.
         backend_options: Passed to :func:`anyio.run` in each worker, which uses the caller's event loop library.
@@ -228,13 +355,15 @@ async def serve_workers(
     check_thread("serve_workers")
     whole("workers", workers, 1, optional=True)
     seconds = duration("grace", grace, zero=True, endless=True)
-    _check_factory(factory)
+    instance("threads", threads, bool)
+    if not threads:
+        _check_factory(factory)
     backend = anyio.get_cancelled_exc_class().__module__.partition(".")[0]
     plan = WorkerPlan(factory, address, seconds, {"backend": backend, "backend_options": dict(backend_options or {})})
     count = _processors() if workers is None else workers
     shared = await SharedAddress.open(parse_address(address), processes=count, backlog=backlog)
     try:
-        await _Supervisor(plan, shared).run(lambda: task_status.started(shared.targets))
+        await _Supervisor(plan, shared, threads=threads).run(lambda: task_status.started(shared.targets))
     finally:
         with anyio.CancelScope(shield=True):
             await shared.aclose()
@@ -252,8 +381,13 @@ def _processors() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
+def _has_gil() -> bool:
+    """Return whether the GIL is on. Free-threaded Python turns it on for an extension module that needs it."""
+    return bool(getattr(sys, "_is_gil_enabled", lambda: True)())
+
+
 class _Slot:
-    """The slot of one worker, which successive processes fill."""
+    """The slot of one worker, which successive processes or threads fill."""
 
     __slots__ = ("number", "restarts", "sockets", "worker")
 
@@ -261,17 +395,22 @@ class _Slot:
         self.number = number
         self.sockets = sockets
         self.restarts = Restarts()
-        self.worker: WorkerProcess | None = None
+        self.worker: Worker | None = None
+
+    def is_serving(self) -> bool:
+        return self.worker is not None and self.worker.serving
 
 
 class _Supervisor:
     """Manages the workers. One task makes all decisions, each time ``_changed`` is set."""
 
-    def __init__(self, plan: WorkerPlan, shared: SharedAddress) -> None:
+    def __init__(self, plan: WorkerPlan, shared: SharedAddress, *, threads: bool) -> None:
         self._plan = plan
+        self._threads = threads
+        self._stranded: list[socket.socket] = []
         self._shared = shared
         self._slots = [_Slot(number, sockets) for number, sockets in enumerate(shared.processes)]
-        self._workers: dict[WorkerProcess, None] = {}  # an ordered set
+        self._workers: dict[Worker, None] = {}  # an ordered set
         self._changed = Signal()
         self._restart_requested = False
         self._stopping = False
@@ -284,9 +423,7 @@ class _Supervisor:
             async with self._tasks:
                 self._tasks.start_soon(self._receive, watch)
                 try:
-                    for slot in self._slots:
-                        slot.worker = self._launch(slot)
-                    await self._wait_for(lambda: all(slot.worker and slot.worker.serving for slot in self._slots))
+                    await self._start()
                     started()
                     while not self._stopping:
                         await self._wait_for(lambda: self._restart_requested)
@@ -314,13 +451,30 @@ class _Supervisor:
 
     # --- starting and replacing workers ---
 
-    def _launch(self, slot: _Slot) -> WorkerProcess:
-        worker = WorkerProcess(slot.number + 1, self._plan, slot.sockets, self._changed)
+    async def _start(self) -> None:
+        for slot in self._slots:
+            slot.worker = self._launch(slot)
+            if self._threads:  # one by one, so that factories do not race to set up what they share
+                await self._wait_for(slot.is_serving)
+            if self._stopping:
+                return
+        await self._wait_for(lambda: all(slot.is_serving() for slot in self._slots))
+        # Only now, because a factory's imports may turn the GIL on.
+        if self._threads and len(self._slots) > 1 and _has_gil():
+            _log.warning(
+                "the GIL is enabled, so %d server threads will not scale beyond one core: use worker processes, or "
+                "free-threaded Python without extension modules that enable the GIL",
+                len(self._slots),
+            )
+
+    def _launch(self, slot: _Slot) -> Worker:
+        arguments = (slot.number + 1, self._plan, slot.sockets, self._changed)
+        worker = WorkerThread(*arguments, self._stranded) if self._threads else WorkerProcess(*arguments)
         self._workers[worker] = None
         self._tasks.start_soon(self._supervise, slot, worker)
         return worker
 
-    async def _supervise(self, slot: _Slot, worker: WorkerProcess) -> None:
+    async def _supervise(self, slot: _Slot, worker: Worker) -> None:
         """Run a worker, and restart it if it exits unexpectedly."""
         started_at = anyio.current_time()
         await worker.run()
@@ -332,8 +486,9 @@ class _Supervisor:
         pause = slot.restarts.next(anyio.current_time() - started_at if worker.serving else 0.0)
         if pause is None:
             text = f"{worker} {worker.end} soon after starting, as did {slot.restarts.failures - 1} before it"
-            raise ConfigurationError(f"server processes keep failing: {text}; see their stderr output")
-        _log.warning("lost a server process: %s %s; restarting it in %g s", worker, worker.end, pause)
+            kind, output = ("threads", "the log") if self._threads else ("processes", "their stderr output")
+            raise ConfigurationError(f"server {kind} keep failing: {text}; see {output}")
+        _log.warning("lost a server worker: %s %s; restarting it in %g s", worker, worker.end, pause)
         await anyio.sleep(pause)
         if slot.worker is worker and not self._stopping:
             slot.worker = self._launch(slot)
@@ -358,7 +513,10 @@ class _Supervisor:
         predecessor, slot.worker = slot.worker or predecessor, successor
         _log.info("rolling restart: %s replaces %s", successor, predecessor)
         predecessor.drain()
-        await self._wait_for(lambda: predecessor not in self._workers)
+        with anyio.move_on_after(self._plan.grace + 2 * _EXIT_TIMEOUT) as waiting:  # as long as in a shutdown
+            await self._wait_for(lambda: predecessor not in self._workers)
+        if waiting.cancelled_caught:
+            predecessor.kill()
         return True
 
     # --- shutdown ---
@@ -386,8 +544,12 @@ class _Supervisor:
             await _wait_exited(left)
             for worker in left:
                 worker.release()
+        # Only its thread may close a socket. On Linux this frees the port all the same.
+        for raw in self._stranded:
+            with suppress(OSError):
+                raw.shutdown(socket.SHUT_RDWR)
 
 
-async def _wait_exited(workers: list[WorkerProcess]) -> None:
+async def _wait_exited(workers: list[Worker]) -> None:
     while any(worker.is_alive for worker in workers):  # noqa: ASYNC110 - the tasks that would set an event may have been cancelled
         await anyio.sleep(_EXIT_POLL)

@@ -1,9 +1,11 @@
-"""The main function of a server worker process: creates a server and serves on its supervisor's sockets."""
+"""The main function of a server worker process or thread: creates a server and serves on its supervisor's sockets."""
 
 from __future__ import annotations
 
+import logging
 import signal
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -14,13 +16,17 @@ from orbit_net._base.fork import close_in_child, reset_signal_in_child
 from orbit_net._rpc.server.signals import SignalWatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
     from contextlib import AbstractAsyncContextManager
     from socket import socket
 
     from orbit_net._rpc.server.server import Server
     from orbit_net._rpc.transport.shared_address import ProcessSockets
 
+_log: Final = logging.getLogger("orbit_net.server")
+
+in_worker_thread: Final = ContextVar("orbit_net_worker_thread", default=False)
+"""Whether the code runs in a worker that shares its process with the others."""
 
 ServerFactory: TypeAlias = "Callable[[], AbstractAsyncContextManager[Server]]"
 """Returns a worker's server, or an async context manager that yields it."""
@@ -57,23 +63,62 @@ def run_worker(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> No
         close_in_child(inherited)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, BLOCKED_SIGNALS)
     with control:
+        _run(_serve_process, plan, sockets, control)
+
+
+def run_worker_thread(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
+    """Serve until ordered to stop, or until the supervisor closes its end of ``control``. Closes all the sockets."""
+    in_worker_thread.set(True)
+    with control:
         try:
-            anyio.run(_serve, plan, sockets, control, **plan.loop)
-        except BaseException as error:
-            with suppress(OSError):
-                control.send(FAILED + f"{type(error).__name__}: {error}".encode(errors="replace")[:2_000])
-            raise
+            _run(_serve_thread, plan, sockets, control)
+        except BaseException:  # noqa: BLE001 - like a process, the worker ends alone and is restarted
+            _log.error("a server thread failed", exc_info=True)
+        finally:
+            for raw in (*sockets.own, *sockets.others):
+                raw.close()
 
 
-async def _serve(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
+def _run(serve: Callable[..., Awaitable[None]], plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
     control.setblocking(False)
+    try:
+        anyio.run(serve, plan, sockets, control, **plan.loop)
+    except BaseException as error:
+        with suppress(OSError):
+            control.send(FAILED + f"{type(error).__name__}: {error}".encode(errors="replace")[:2_000])
+        raise
+
+
+async def _serve_process(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
     async with plan.factory() as server, TaskOwner("a worker") as tasks:
         stop = anyio.Event()
         await tasks.start(_watch_signal, stop)
-        await server.listen(plan.address, sockets=sockets.own)
-        await server.stand_in(sockets.others)
-        control.send(SERVING)
         tasks.start_soon(_watch_supervisor, control, stop, server)
+        await _serve(server, plan, sockets, control, stop)
+
+
+async def _serve_thread(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
+    """Serve like a process. Where the supervisor would end a process with a signal, the thread cancels itself."""
+    server, stop = None, anyio.Event()
+
+    async def watch_supervisor() -> None:
+        await anyio.wait_readable(control)
+        if server is not None:
+            await _watch_supervisor(control, stop, server)
+        scope.cancel()
+
+    async with TaskOwner("a worker") as tasks:
+        with anyio.CancelScope() as scope:
+            tasks.start_soon(watch_supervisor)
+            async with plan.factory() as server:
+                await _serve(server, plan, sockets, control, stop)
+
+
+async def _serve(server: Server, plan: WorkerPlan, sockets: ProcessSockets, control: socket, stop: anyio.Event) -> None:
+    await server.listen(plan.address, sockets=sockets.own)
+    await server.stand_in(sockets.others)
+    control.send(SERVING)
+    async with TaskOwner("a worker") as tasks:
         tasks.start_soon(_drain, stop, server, plan.grace)
         await server.wait_closed()
 
@@ -90,7 +135,10 @@ async def _watch_signal(stop: anyio.Event, *, task_status: anyio.abc.TaskStatus[
 async def _watch_supervisor(control: socket, stop: anyio.Event, server: Server) -> None:
     while True:
         await anyio.wait_readable(control)
-        orders = control.recv(16)
+        try:
+            orders = control.recv(16)
+        except ConnectionResetError:  # the supervisor left a status message unread
+            orders = b""
         stop.set()
         if CLOSE in orders:
             server.close()

@@ -65,7 +65,8 @@ class LoadMetrics:
     """A server's ORCA load metrics: measured calls and errors per second and CPU use, plus values that you set.
 
     An event loop runs on one thread, so ``application_utilization`` defaults to the process's share of one core.
-    ``clock`` returns the time and ``cpu`` the process's CPU time, both in seconds.
+    ``clock`` returns the time and ``cpu`` the process's CPU time, both in seconds. It belongs to one event loop;
+    in a server thread, pass ``cpu=time.thread_time``.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Listening sockets that several worker processes share on one address."""
+"""Listening sockets that several worker processes or threads share on one address."""
 
 from __future__ import annotations
 

@@ -50,6 +50,9 @@ def run(
         bool, typer.Option("--openapi", help="Serve /openapi.json, and an API page at /docs; implies --web.")
     ] = False,
     workers: Annotated[int, typer.Option(min=1, help="Processes that serve the module.")] = 1,
+    threads: Annotated[
+        bool, typer.Option("--threads", help="Run the --workers as threads, for free-threaded Python.")
+    ] = False,
     loop: Annotated[Loop, typer.Option(help="The event loop; trio needs the extra 'trio'.")] = Loop.ASYNCIO,
     reload: Annotated[bool, typer.Option("--reload", help="Restart when a file changes (for development).")] = False,
     json: Annotated[bool, typer.Option("--json", help="Log in JSON, a line for each event.")] = False,
@@ -66,6 +69,8 @@ def run(
       orbit-net serve greeter:Greeter --listen 127.0.0.1:50051
       orbit-net serve bank:Account --config a.toml --loop trio
     """
+    if threads and workers == 1:
+        raise CommandError("--threads needs the number of threads, such as --workers 4", 2)
     if find_spec(loop) is None:
         raise CommandError(f"trio is not installed: {install_command('trio')}", 2)
     exit_with_reloader()
@@ -105,7 +110,9 @@ def run(
         form = "json" if json else "text"
         log_to_stderr(form=form)
         chosen = WebSettings(**web_options) if web else None
-        serve = partial(serve_module, application, listen or _LISTEN, workers=workers, form=form, web=chosen)
+        serve = partial(
+            serve_module, application, listen or _LISTEN, workers=workers, threads=threads, form=form, web=chosen
+        )
         anyio.run(serve, backend=loop)
     return None
 

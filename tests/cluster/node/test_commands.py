@@ -351,6 +351,7 @@ def test_systemd_notify_is_silent_without_a_socket_and_logs_a_dead_one(monkeypat
     [
         ([], "there is nothing to serve"),
         (["--config=a.toml", "--workers=2"], "a cluster node is one process"),
+        (["shop:node", "--threads"], "--threads needs the number of threads"),
         (["shop:node", "--config=a.toml"], "shop:node is an OrbitNode with its own configuration"),
     ],
 )

@@ -6,13 +6,12 @@ import signal
 import subprocess
 import sys
 import threading
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
 import anyio
 import pytest
-from anyio.abc import SocketAttribute
 
 from orbit_net._rpc.server.supervisor import Restarts
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
@@ -24,6 +23,7 @@ from orbit_net.status import Status
 from support import worker_program
 from support.echo import EchoStub, RawCodec
 from support.timeouts import HANG
+from support.workers import all_of, ask, ended, unary_calls, until_nobody_listens
 
 FAR = 3_600
 
@@ -45,53 +45,6 @@ def program(backend, *, broken="nowhere", address="127.0.0.1:0"):
     finally:
         process.kill()  # the workers see that, and end
         process.communicate()
-
-
-async def ask(target, wait="0"):
-    """Make one call over a connection of its own; return the process that has answered."""
-    async with Channel(target, codec=RawCodec()) as channel:
-        return int(await EchoStub(channel).unary(wait.encode(), timeout=HANG))
-
-
-async def all_of(target, *, without=frozenset()):
-    """Make calls until all processes have answered, but for those that are gone; return them."""
-    found = set()
-    with anyio.fail_after(HANG):
-        while len(found) < worker_program.WORKERS:
-            found |= {await ask(target)} - without
-    return found
-
-
-async def until_nobody_listens(target):
-    """Make calls until a connection is refused: each process hears of a signal when it has its turn."""
-    errors = []
-    with anyio.fail_after(HANG):
-        while not errors or "Connection refused" not in str(errors[-1]):
-            try:
-                await ask(target)
-            except RpcError as error:
-                errors.append(error)
-    assert {error.status for error in errors} == {Status.UNAVAILABLE}, errors
-
-
-@asynccontextmanager
-async def unary_calls(target, count):
-    """Inside, the handlers of so many unary calls have begun and wait; behind it they have answered."""
-    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listening, AsyncExitStack() as stack:
-        [listener] = listening.listeners
-        async with anyio.create_task_group() as tasks:
-            for _ in range(count):
-                tasks.start_soon(ask, target, f"port {listener.extra(SocketAttribute.local_port)}")
-            gates = [await stack.enter_async_context(await listener.accept()) for _ in range(count)]
-            yield
-            for gate in gates:
-                await gate.send(b".")
-
-
-def ended(process):
-    """Wait for the program; return its exit status, its output and its log."""
-    output, errors = process.communicate(timeout=HANG)
-    return process.returncode, output.strip(), errors
 
 
 @pytest.mark.slow
