@@ -198,8 +198,9 @@ coverage: .venv-full/group-integrations node-tools ## compare the branch coverag
 	sh scripts/coverage.sh $(BIN) $(PARALLEL)
 
 PYPY = $(wildcard .venv-pypy/bin/python)
-bench: .venv-full/group-bench ## compare with grpcio, grpclib, connectrpc and etcd, and rewrite the benchmark page; also on PyPy after make python-pypy
-	$(BIN)/python scripts/bench.py $(if $(PYPY),--pypy $(PYPY))
+FREE_THREADED = $(wildcard .venv-3.14t/bin/python)
+bench: .venv-full/group-bench ## compare with grpcio, grpclib, connectrpc and etcd, and rewrite the benchmark page; more after make python-pypy python-3.14t
+	$(BIN)/python scripts/bench.py $(if $(PYPY),--pypy $(PYPY)) $(if $(FREE_THREADED),--free-threaded $(FREE_THREADED))
 
 profile: .venv-full/installed ## profile a call: WORK=unary, one-by-one, ping-pong, 3mb…
 	$(BIN)/python scripts/profile_calls.py $(or $(WORK),one-by-one)

@@ -36,14 +36,15 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> int:
     add("--only", action="append", choices=SECTIONS, help="one section, which is only printed; repeatable")
     add("--write", action="store_true", help="with --quick or --only: replace the measured sections in the files")
     add("--render", action="store_true", help="measure nothing, and write the pages from the data file")
-    add("--pypy", type=lambda path: str(Path(path).absolute()), metavar="PATH", help="also measure on this PyPy")
+    for flag, name in (("--pypy", "PyPy"), ("--free-threaded", "free-threaded CPython")):
+        add(flag, type=lambda path: str(Path(path).absolute()), metavar="PATH", help=f"also measure on this {name}")
     options = parser.parse_args(arguments)
     writes = options.write or options.render or not (options.quick or options.only)
     if options.render or (writes and options.only):
         data = json.loads((root / DATA).read_text("utf-8"))
     else:
         rounds, seconds = (1, 0.02) if options.quick else (9, 0.25)
-        data = {**describe(options.pypy), "rounds": rounds, "seconds": seconds, "sections": {}}
+        data = {**describe(options.pypy, options.free_threaded), "rounds": rounds, "seconds": seconds, "sections": {}}
     failed = [] if options.render else _run(data, options, root / DATA if writes else None)
     if writes:
         readme = root / "README.md"
@@ -58,7 +59,7 @@ def _run(data: dict[str, Any], options: argparse.Namespace, file: Path | None) -
     """Measure into ``data``, which is saved after each section. Return the peers that failed."""
     failed, names = [], options.only or SECTIONS
     with tempfile.TemporaryDirectory() as folder:
-        plan = Plan(data["rounds"], data["seconds"], Path(folder), options.pypy)
+        plan = Plan(data["rounds"], data["seconds"], Path(folder), options.pypy, options.free_threaded)
         if any(SECTIONS[name].has_protos for name in names):
             generate(Path(folder), large="large" in names)
         for name in names:

@@ -16,9 +16,11 @@ from clusters.etcd import find_etcd
 import orbit_net
 
 
-def describe(pypy: str | None) -> dict[str, str]:
+def describe(pypy: str | None, free_threaded: str | None = None) -> dict[str, str]:
     """Return the date, the machine and the versions, as the page shows them."""
     versions = [f"orbit_net {orbit_net.__version__}", f"{platform.python_implementation()} {platform.python_version()}"]
+    if free_threaded:
+        versions.append("free-threaded " + subprocess.check_output([free_threaded, "--version"], text=True).strip())
     for name, program in (("PyPy", pypy), ("etcd", find_etcd())):
         if program:
             output = subprocess.check_output([program, "--version"], text=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from operator import truediv
+from operator import mul, truediv
 from statistics import median
 from typing import Any
 
@@ -34,7 +34,7 @@ _FOOT = """\
 
 | Command | Result |
 |---|---|
-| `make bench` | this page; with PyPy after `make python-pypy`, and with etcd and PostgreSQL if installed |
+| `make bench` | this page; also with etcd and PostgreSQL if installed, and after `make python-pypy python-3.14t` |
 | `python scripts/bench.py --only raft` | prints one section; `--write` also stores it |
 | `python scripts/bench.py --render` | this page, from the stored samples |
 | `python scripts/raft_kill.py` | Raft's failover time |
@@ -71,6 +71,11 @@ def _relative(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per:
 def _durable_share(samples: Samples, peer: str) -> str:
     bare, stateless, durable = (samples[peer][work]["rate"] for work in ("bare", "stateless", "durable"))
     return _ratio(durable, list(map(min, bare, stateless)))
+
+
+def _busy_cores(samples: Samples, peer: str) -> str:
+    figures = samples[peer]["rows-100"]
+    return f"{median(map(mul, figures['rate'], figures['server_us'])) / 1e6:.2f}"
 
 
 def _first_call(work: str, samples: Samples, peer: str) -> str:
@@ -121,6 +126,16 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         "Idle streams",
         "The growth of the same servers' resident memory with 10,000 subscribers, measured once.",
         {"per stream": _relative("idle", ["server_kb"], " kB")},
+    ),
+    "threads": (
+        "Server threads on free-threaded Python",
+        """`serve_workers(threads=True)` builds the 100 rows for 32 calls in flight on 16 connections. The client does
+        not decode them, but it runs on the same cores: two threads can double the rate only on three or more.""",
+        {
+            "server CPU per call": _relative("rows-100", ["server_us"]),
+            "calls/s": _relative("rows-100", ["rate"], ""),
+            "cores that the server used": _busy_cores,
+        },
     ),
     "large": (
         "Importing a large API",

@@ -28,15 +28,16 @@ class Plan:
     generated: Path
     """The folder of the code that was generated from shop.proto."""
     pypy: str | None = None
+    free_threaded: str | None = None
 
 
 class _Pair:
     """The processes of a peer."""
 
     def __init__(self, peer: Peer, plan: Plan, stack: ExitStack) -> None:
-        interpreter = plan.pypy if peer.pypy else sys.executable
+        interpreter = plan.pypy if peer.pypy else plan.free_threaded if peer.free_threaded else sys.executable
         if interpreter is None:
-            raise Missing("--pypy was not given")
+            raise Missing(f"{'--pypy' if peer.pypy else '--free-threaded'} was not given")
         environment = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python" if peer.pure or peer.pypy else "upb"}
         start = partial(Worker, interpreter=interpreter, environment=environment, folder=plan.generated)
         flags = ["--adapter"] if peer.adapter else []

@@ -23,6 +23,7 @@ class Peer:
     pure: bool = False
     """Run google.protobuf in pure Python."""
     pypy: bool = False
+    free_threaded: bool = False
     only: Sequence[str] = ()
     """Replaces the section's workloads."""
 
@@ -72,6 +73,15 @@ SECTIONS = {
     "arrays": Section(("numpy",), [_PB2[0], *_loops("orbit_net", "typical:ARRAYS")], has_protos=True),
     "fan-out": Section(("publish",), _PUBLISHERS, stretch=2, has_protos=True),
     "idle-streams": Section(("idle",), _PUBLISHERS, stretch=8, timed=False, has_protos=True),
+    "threads": Section(
+        ("rows-100",),
+        [
+            Peer(label, "threads", f"threads:{name}", free_threaded=True)
+            for label, name in (("1 thread", "ONE"), ("2 threads", "TWO"))
+        ],
+        stretch=2,
+        has_protos=True,
+    ),
     "large": Section(("import",), [_MESSAGES[0], _MESSAGES[2]], has_protos=True),
     "codec": Section(("wide-encode", "wide-decode", "one-field"), _MESSAGES, stretch=0.4, has_protos=True),
     "raw": Section(

@@ -61,11 +61,15 @@ def _matrix() -> Any:
     return import_module("numpy").array([_FLOATS] * 16, "float32")
 
 
+def new_metadata() -> tuple[tuple[str, str], ...]:
+    """Return the token and new trace headers."""
+    trace, span = os.urandom(24).hex(" ", -16).split()
+    return ("authorization", _TOKEN), ("x-request-id", trace), ("traceparent", f"00-{trace}-{span}-01")
+
+
 def _workloads(query: Any, list_orders: Any, embed: Any, *, pb2: bool) -> Workloads:
     def call(method: Any, size: int, only: str = "state=PAID") -> Any:
-        trace, span = os.urandom(24).hex(" ", -16).split()
-        metadata = (("authorization", _TOKEN), ("x-request-id", trace), ("traceparent", f"00-{trace}-{span}-01"))
-        return method(query(parent="shops/1", page_size=size, filter=only), timeout=30, metadata=metadata)
+        return method(query(parent="shops/1", page_size=size, filter=only), timeout=30, metadata=new_metadata())
 
     async def rows(size: int, _: int) -> None:
         read = [
