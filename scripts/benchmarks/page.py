@@ -129,8 +129,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "threads": (
         "Server threads on free-threaded Python",
-        """`serve_workers(threads=True)` builds the 100 rows for 32 calls in flight on 16 connections. The client does
-        not decode them, but it runs on the same cores: two threads can double the rate only on three or more.""",
+        """`serve_workers(threads=True)` builds the 100 rows for 32 calls in flight on 16 connections. The client
+        replays frames, but it runs on the same cores: two threads can double the rate only on three or more.""",
         {
             "server CPU per call": _relative("rows-100", ["server_us"]),
             "calls/s": _relative("rows-100", ["rate"], ""),
