@@ -4,6 +4,7 @@ import pickle
 import sys
 import sysconfig
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from dataclasses import dataclass
 from threading import Barrier
 
@@ -11,7 +12,7 @@ import anyio
 import betterproto2
 import pytest
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import EventLoop, current_backend
 from orbit_net.health import HealthRegistry, ServingStatus
 from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.message import Message
@@ -121,6 +122,34 @@ def test_health_change_wakes_the_watchers_of_all_event_loops(anyio_backend):
 
     expected = [ServingStatus.SERVING, ServingStatus.NOT_SERVING]
     assert in_threads(lambda number: anyio.run(main, number, backend=anyio_backend)) == [expected] * THREADS
+
+
+def test_repeated_health_wake_notifies_an_event_loop_once_for_all_its_watchers(anyio_backend, monkeypatch):
+    registry, notified = HealthRegistry(), []
+    monkeypatch.setattr(EventLoop, "call", lambda loop, function: notified.append(loop))
+
+    async def main():
+        watches = [registry.watch("") for _ in range(10)]
+        for watch in watches:
+            await anext(watch)
+        for watch in watches:  # as a drain does
+            registry.wake()
+            await watch.aclose()
+
+    anyio.run(main, backend=anyio_backend)
+    assert len(notified) == 1
+
+
+def test_health_registry_does_not_accumulate_closed_event_loops(anyio_backend):
+    registry = HealthRegistry()
+
+    async def main():
+        async with aclosing(registry.watch("")) as watch:
+            await anext(watch)
+
+    for _ in range(3):
+        anyio.run(main, backend=anyio_backend)
+    assert len(registry._events) == 1
 
 
 @pytest.mark.slow

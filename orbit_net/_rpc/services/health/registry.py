@@ -5,8 +5,9 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
+import anyio
+
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.fork import fork_safe_lock
 from orbit_net._base.public import set_module
 
@@ -43,7 +44,7 @@ class HealthRegistry:
 
     def __init__(self) -> None:
         self._statuses: dict[str, ServingStatus] = {OVERALL: ServingStatus.SERVING}
-        self._watchers: dict[Signal, EventLoop] = {}
+        self._events: dict[EventLoop, anyio.Event] = {}
         self._shut_down = False
 
     @property
@@ -78,7 +79,10 @@ class HealthRegistry:
 
     def wake(self) -> None:
         """Wake every :meth:`watch` iterator, so that it checks whether its ``until`` callback asks it to stop."""
-        for changed, loop in self._watchers.copy().items():
+        # A drain calls this once per watcher, so its cost must not depend on their number.
+        with _changing:
+            events, self._events = self._events, {}
+        for loop, changed in events.items():
             loop.call(changed.set)
 
     async def watch(
@@ -90,22 +94,28 @@ class HealthRegistry:
         yields NOT_SERVING and ends. To stop earlier, close the generator with :func:`contextlib.aclosing`.
         """
         last: ServingStatus | None = None
-        changed = Signal()
-        self._watchers[changed] = current_backend()
-        try:
-            while True:
-                over = until()
-                status = self._statuses.get(service, ServingStatus.SERVICE_UNKNOWN)
-                status = ServingStatus.NOT_SERVING if over else status
-                if status is not last:
-                    last = status
-                    yield status
-                    continue  # it may have changed while the consumer was busy
-                if over:
-                    return
-                await changed.wait()
-        finally:
-            del self._watchers[changed]
+        while True:
+            changed = self._next_change()  # first, because another thread may change what is read below
+            over = until()
+            status = self._statuses.get(service, ServingStatus.SERVICE_UNKNOWN)
+            status = ServingStatus.NOT_SERVING if over else status
+            if status is not last:
+                last = status
+                yield status
+                continue  # it may have changed while the consumer was busy
+            if over:
+                return
+            await changed.wait()
+
+    def _next_change(self) -> anyio.Event:
+        """Return the event that the next :meth:`wake` sets for all watchers on the running event loop."""
+        here = current_backend()
+        with _changing:
+            changed = self._events.get(here)
+            if changed is None:
+                self._events = {loop: event for loop, event in self._events.items() if not loop.has_ended()}
+                changed = self._events[here] = anyio.Event()
+        return changed
 
     def __repr__(self) -> str:
         shown = ", ".join(f"{name or 'overall'} {status.name}" for name, status in self.statuses.items())
