@@ -271,7 +271,7 @@ async def test_thread_that_cannot_start_is_reported(monkeypatch):
         def start(self):
             raise RuntimeError("can't start new thread")
 
-    monkeypatch.setattr(supervisor, "Thread", Unstartable)
+    monkeypatch.setattr("orbit_net._rpc.server.worker.Thread", Unstartable)
     with pytest.raises(ConfigurationError, match=r"did not start \(can't start new thread\)"):
         await serve_workers(new_server, "127.0.0.1:0", workers=2, threads=True)
 
