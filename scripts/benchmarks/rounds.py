@@ -37,7 +37,8 @@ class _Pair:
     def __init__(self, peer: Peer, plan: Plan, stack: ExitStack) -> None:
         interpreter = plan.pypy if peer.pypy else plan.free_threaded if peer.free_threaded else sys.executable
         if interpreter is None:
-            raise Missing(f"{'--pypy' if peer.pypy else '--free-threaded'} was not given")
+            flag, name = ("--pypy", "pypy") if peer.pypy else ("--free-threaded", "3.14t")
+            raise Missing(f"{flag} was not given; make bench passes it after make python-{name}")
         environment = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python" if peer.pure or peer.pypy else "upb"}
         start = partial(Worker, interpreter=interpreter, environment=environment, folder=plan.generated)
         flags = ["--adapter"] if peer.adapter else []
