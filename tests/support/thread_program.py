@@ -1,7 +1,7 @@
-"""A server with two worker threads and a metrics endpoint: ``thread_program.py BACKEND GRACE``.
+"""A server with two worker threads: ``thread_program.py BACKEND GRACE``.
 
-Prints the server's target and the address of the metrics endpoint. A call returns the ID of its thread, after a byte
-from a port if it names one. ``block`` prints that word and blocks the thread for ever.
+Prints the server's target. A call returns the ID of its thread, after a byte from a port if it names one. ``block``
+prints that word and blocks the thread for ever.
 """
 
 import logging
@@ -32,12 +32,10 @@ def new_server():
 
 
 async def main(grace):
-    """Serve, and print the addresses."""
-    from orbit_net.telemetry.prometheus import metrics_server
-
+    """Serve, and print the target."""
     serve = partial(serve_workers, new_server, "127.0.0.1:0", workers=2, threads=True, grace=grace)
-    async with metrics_server("127.0.0.1:0") as page, anyio.create_task_group() as tasks:
-        print(*await tasks.start(serve), *page.addresses, flush=True)
+    async with anyio.create_task_group() as tasks:
+        print(*await tasks.start(serve), flush=True)
     print("end")
 
 

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from http.client import HTTPConnection
@@ -63,7 +63,7 @@ def started(*arguments):
 @contextmanager
 def program(backend, grace=HANG):
     with started("-m", "support.thread_program", backend, f"{grace:g}") as process:
-        yield process, *process.stdout.readline().split()
+        yield process, process.stdout.readline().strip()
 
 
 @pytest.fixture(autouse=True)
@@ -98,7 +98,7 @@ async def test_threads_serve_a_unix_socket_and_remove_its_file(tmp_path):
 
 
 async def test_sigterm_lets_the_calls_of_all_threads_finish(anyio_backend):
-    with program(anyio_backend) as (process, target, _):
+    with program(anyio_backend) as (process, target):
         async with unary_calls(target, 12):
             process.send_signal(signal.SIGTERM)
             await until_nobody_listens(target)
@@ -106,7 +106,7 @@ async def test_sigterm_lets_the_calls_of_all_threads_finish(anyio_backend):
 
 
 async def test_second_signal_stops_the_threads_without_waiting_for_calls(anyio_backend):
-    with program(anyio_backend) as (process, target, _):
+    with program(anyio_backend) as (process, target):
         async with Channel(target, codec=RawCodec()) as channel, EchoStub(channel).chat(timeout=HANG) as call:
             await call.send_message(b"open")
             assert await call.recv_message() == b"open"
@@ -119,8 +119,8 @@ async def test_second_signal_stops_the_threads_without_waiting_for_calls(anyio_b
         assert ended(process)[:2] == (0, "end")
 
 
-async def test_sighup_replaces_the_threads_and_one_scrape_counts_the_calls_of_all(anyio_backend):
-    with program(anyio_backend) as (process, target, page):
+async def test_sighup_replaces_the_threads_without_failing_a_call(anyio_backend):
+    with program(anyio_backend) as (process, target):
         answers, before = [], set()
 
         async def call_until_replaced():
@@ -134,17 +134,12 @@ async def test_sighup_replaces_the_threads_and_one_scrape_counts_the_calls_of_al
             async with anyio.create_task_group() as tasks:
                 for _ in range(8):
                     tasks.start_soon(call_until_replaced)
-        scraper = HTTPConnection(page, timeout=HANG)
-        scraper.request("GET", "/metrics")
-        text = scraper.getresponse().read().decode()
-        scraper.close()
-        assert re.findall(r"^grpc_server_call_started_total\S* (.*)", text, re.MULTILINE) == [f"{len(answers)}.0"]
         process.send_signal(signal.SIGTERM)
         assert ended(process)[:2] == (0, "end")
 
 
 async def test_blocked_thread_keeps_neither_new_clients_waiting_nor_the_process_running(anyio_backend):
-    with program(anyio_backend, grace=0) as (process, target, _):
+    with program(anyio_backend, grace=0) as (process, target):
         async with Channel(target, codec=RawCodec()) as channel, anyio.create_task_group() as tasks:
             tasks.start_soon(EchoStub(channel).unary, b"block")
             assert await anyio.to_thread.run_sync(process.stdout.readline) == "block\n"
@@ -219,6 +214,24 @@ async def test_channel_of_another_thread_is_rejected():
             await serve_workers(factory, "127.0.0.1:0", workers=1, threads=True)
 
 
+@pytest.mark.once
+async def test_one_scrape_counts_the_calls_of_all_threads():
+    from orbit_net.telemetry.prometheus import metrics_server
+
+    def scrape(address):
+        with closing(HTTPConnection(address, timeout=HANG)) as scraper:
+            scraper.request("GET", "/metrics")
+            return scraper.getresponse().read().decode()
+
+    async with metrics_server("127.0.0.1:0") as page, serving() as target:
+        answers = []
+        while len(set(answers)) < 2:
+            answers.append(await ask(target))
+        text = await anyio.to_thread.run_sync(scrape, *page.addresses)
+    assert re.findall(r"^grpc_server_call_started_total\S* (.*)", text, re.MULTILINE) == [f"{len(answers)}.0"]
+
+
+@pytest.mark.once
 async def test_worker_metrics_is_rejected_in_a_thread(tmp_path):
     from orbit_net.telemetry.prometheus import worker_metrics
 
