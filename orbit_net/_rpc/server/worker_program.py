@@ -99,7 +99,8 @@ async def _serve_process(plan: WorkerPlan, sockets: ProcessSockets, control: soc
 
 async def _serve_thread(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
     """Serve like a process. Where the supervisor would end a process with a signal, the thread cancels itself."""
-    server, stop = None, anyio.Event()
+    server: Server | None = None
+    stop = anyio.Event()
 
     async def watch_supervisor() -> None:
         await anyio.wait_readable(control)
