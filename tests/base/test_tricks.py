@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTED = {"_asdict", "_exit", "_field_defaults", "_fields", "_getframe", "_make", "_missing_", "_replace"}
-DOCUMENTED |= {"_thread", "_value_"}
+DOCUMENTED |= {"_is_gil_enabled", "_thread", "_value_"}
 ONLY_IN_ANNOTATIONS = {"_Decompress", "_SubParsersAction", "_typeshed"}
 FRAME_NAMES = re.compile(
     r"_getframe\w*|_current_frames|currentframe|get(outer|inner)frames|(extract|walk)_stack|set(trace|profile)"
