@@ -129,7 +129,7 @@ def test_only_the_listed_modules_change_a_class_or_a_module():
 
 
 def test_private_names_of_other_libraries_are_used_only_in_the_listed_modules():
-    """A name that the package also defines counts as its own: ruff's SLF001 marks those accesses for review."""
+    """A name that the package defines, or that has its prefix, counts as its own: ruff's SLF001 marks those accesses."""
     ours = set().union(DOCUMENTED, ONLY_IN_ANNOTATIONS, *map(defined, modules().values()))
     listed = {(path, name) for table in (tricks.OPTIONAL, tricks.REQUIRED) for path in table for name in table[path]}
     known = {name for _, name in listed}
@@ -137,7 +137,7 @@ def test_private_names_of_other_libraries_are_used_only_in_the_listed_modules():
         (path, name)
         for path, nodes in modules().items()
         for name in used(nodes) - ours
-        if re.match("_[^_]", name) or name in known
+        if re.match("_(?!orbit_net_)[^_]", name) or name in known
     }
     assert found - listed == set()
     root = Path(orbit_net.__file__).parent
