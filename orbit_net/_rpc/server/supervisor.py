@@ -284,8 +284,8 @@ class _Supervisor:
         for worker in self._workers:
             worker.drain()
         with anyio.move_on_after(self._plan.grace + _EXIT_TIMEOUT):
-            # A worker that is still in its factory has no calls, so it does not get the grace period.
-            while any(worker.serving for worker in self._workers) and not self._forced:
+            # A thread that is still in its factory has no calls and gets no signal, so it needs no grace period.
+            while any(one.serving or isinstance(one, WorkerProcess) for one in self._workers) and not self._forced:
                 await self._changed.wait()
 
     async def _stop(self) -> None:
