@@ -129,7 +129,7 @@ def test_only_the_listed_modules_change_a_class_or_a_module():
 
 
 def test_private_names_of_other_libraries_are_used_only_in_the_listed_modules():
-    """A name that the package defines, or that has its prefix, counts as its own: ruff's SLF001 marks those accesses."""
+    """A name that the package defines, or that has its prefix, is its own: ruff's SLF001 marks those accesses."""
     ours = set().union(DOCUMENTED, ONLY_IN_ANNOTATIONS, *map(defined, modules().values()))
     listed = {(path, name) for table in (tricks.OPTIONAL, tricks.REQUIRED) for path in table for name in table[path]}
     known = {name for _, name in listed}

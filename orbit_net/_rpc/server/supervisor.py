@@ -245,7 +245,8 @@ class _Supervisor:
             text = f"{worker} {worker.end} soon after starting, as did {slot.restarts.failures - 1} before it"
             kind, output = ("threads", "the log") if self._threads else ("processes", "their stderr output")
             raise ConfigurationError(f"server {kind} keep failing: {text}; see {output}")
-        _log.warning("lost a server worker: %s %s; restarting it in %g s", worker, worker.end, pause)
+        kind = "thread" if self._threads else "process"
+        _log.warning("lost a server %s: %s %s; restarting it in %g s", kind, worker, worker.end, pause)
         await anyio.sleep(pause)
         if slot.worker is worker and not self._stopping:
             slot.worker = self._launch(slot)
