@@ -9,6 +9,7 @@ import signal
 import socket
 import sys
 from contextlib import suppress
+from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -41,6 +42,8 @@ _EXIT_POLL: Final = 0.02
 """Seconds between checks whether the last workers have exited."""
 _STABLE_UPTIME: Final = 10.0
 """Seconds of uptime after which an exit no longer counts as a failure to start."""
+_SLOW_START: Final = 30.0
+"""Seconds after which a replacement that does not serve yet is reported, and a further SIGHUP gives up on it."""
 _RESTART_DELAYS: Final = (0.0, 0.5, 1.0, 2.0, 4.0)
 """Seconds before each successive restart. The first is immediate; a worker that keeps failing gets more time."""
 
@@ -113,8 +116,7 @@ async def serve_workers(
     whole("workers", workers, 1, optional=True)
     seconds = duration("grace", grace, zero=True, endless=True)
     instance("threads", threads, bool)
-    if not threads:
-        _check_factory(factory)
+    _check_factory(factory, is_pickled=not threads)
     backend = anyio.get_cancelled_exc_class().__module__.partition(".")[0]
     plan = WorkerPlan(factory, address, seconds, {"backend": backend, "backend_options": dict(backend_options or {})})
     count = _processors() if workers is None else workers
@@ -126,9 +128,13 @@ async def serve_workers(
             await shared.aclose()
 
 
-def _check_factory(factory: object) -> None:
+def _check_factory(factory: object, *, is_pickled: bool) -> None:
+    if not callable(factory) or iscoroutinefunction(factory) or isasyncgenfunction(factory):
+        text = "a plain function that returns a new Server, or one decorated with @asynccontextmanager that yields it"
+        raise ConfigurationError(f"factory is {factory!r}; it must be {text}")
     try:
-        pickle.dumps(factory)
+        if is_pickled:
+            pickle.dumps(factory)
     except Exception as error:
         text = f"factory is {factory!r}; it must be a module-level function, which other processes can import"
         raise ConfigurationError(text) from error
@@ -195,6 +201,7 @@ class _Supervisor:
             if number is signal.SIGHUP:
                 self._restart_requested = True
             elif self._stopping:
+                _log.info("received %s: stopping the workers immediately", number.name)
                 self._forced = True
             else:
                 _log.info("received %s: draining the workers for up to %g s", number.name, self._plan.grace)
@@ -262,10 +269,10 @@ class _Supervisor:
         """Start a replacement for a slot's worker, and drain the old one once it serves. Return whether it did."""
         successor, predecessor = self._launch(slot), slot.worker
         assert predecessor is not None
-        await self._wait_for(lambda: successor.serving or successor not in self._workers)
+        await self._wait_started(successor)
         if self._stopping:
             return False
-        if not successor.serving:
+        if not successor.serving or successor not in self._workers:
             _log.error("rolling restart aborted: %s %s; keeping the current workers", successor, successor.end)
             return False
         predecessor, slot.worker = slot.worker or predecessor, successor
@@ -276,6 +283,25 @@ class _Supervisor:
         if waiting.cancelled_caught:
             predecessor.kill()
         return True
+
+    async def _wait_started(self, successor: Worker) -> None:
+        """Wait until a replacement serves or has ended."""
+
+        def is_settled() -> bool:
+            return successor.serving or successor not in self._workers
+
+        with anyio.move_on_after(_SLOW_START) as waiting:
+            await self._wait_for(is_settled)
+        if not waiting.cancelled_caught:
+            return
+        _log.warning("rolling restart: %s is still starting after %g s; SIGHUP tries again", successor, _SLOW_START)
+        earlier, self._restart_requested = self._restart_requested, False
+        await self._wait_for(lambda: is_settled() or self._restart_requested)
+        if not (is_settled() or self._stopping):
+            successor.close()
+            successor.kill()
+            await self._wait_for(lambda: successor not in self._workers)
+        self._restart_requested |= earlier
 
     # --- shutdown ---
 

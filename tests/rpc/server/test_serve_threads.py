@@ -172,6 +172,34 @@ async def test_rolling_restart_abandons_a_thread_whose_cleanup_blocks(monkeypatc
     await until(lambda: not server_threads())
 
 
+async def test_second_sighup_gives_up_on_a_replacement_that_does_not_start(monkeypatch, caplog):
+    monkeypatch.setattr(supervisor, "_SLOW_START", 0.01)
+    made = []
+
+    @asynccontextmanager
+    async def factory():
+        made.append(threading.get_native_id())
+        if len(made) == 2:
+            await anyio.sleep_forever()
+        async with new_server() as server:
+            yield server
+
+    async with serving(factory, workers=1, grace=0) as target:
+        signal.raise_signal(signal.SIGHUP)
+        await until(lambda: len(made) == 2 and "is still starting" in caplog.text)
+        signal.raise_signal(signal.SIGHUP)
+        await until(lambda: len(made) == 3 and [one.native_id for one in server_threads()] == made[2:])
+        assert int(await ask(target)) == made[2]
+    assert "rolling restart aborted" in caplog.text
+
+
+@pytest.mark.parametrize("threads", [False, True])
+@pytest.mark.parametrize("factory", [new_server(), anyio.sleep_forever], ids=["server", "async"])
+async def test_what_cannot_be_a_factory_is_rejected_at_once(factory, threads):
+    with pytest.raises(ConfigurationError, match="a plain function that returns a new Server"):
+        await serve_workers(factory, "127.0.0.1:0", threads=threads)
+
+
 async def test_crashed_thread_is_logged_and_replaced(caplog):
     class Crashing(Threaded):
         async def unary(self, request):
