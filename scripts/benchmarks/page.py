@@ -147,9 +147,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         """A wide message has 200 fields, of which 5 are set. In the last column protobuf in C is far ahead, because it
         creates Python objects only for what is read.""",
         {
-            "wide, encode": _relative("wide-encode", ["cpu_us"]),
-            "wide, decode": _relative("wide-decode", ["cpu_us"]),
-            "parse 100 rows, read one field": _relative("one-field", ["cpu_us"]),
+            "wide, encode": _value("wide-encode", ["cpu_us"]),
+            "wide, decode": _value("wide-decode", ["cpu_us"]),
+            "parse 100 rows, read one field": _value("one-field", ["cpu_us"]),
         },
     ),
     "raw": (
