@@ -79,3 +79,8 @@ class _Deferred:
     def __get__(self, message: object, kind: type | None = None) -> Any:
         value = self._pending.complete()[self._name]
         return value.__get__(message, kind) if callable(value) else value
+
+    @property
+    def __code__(self) -> Any:
+        """The code of a method. PyPy's ``inspect.signature`` ignores a constructor that has none."""
+        return self._pending.complete()[self._name].__code__
