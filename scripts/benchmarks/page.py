@@ -91,7 +91,11 @@ _TYPICAL = {
     "rows-100": "100 rows",
     "vectors": "16 vectors",
 }
-_PER_ROW = {f"per row of {rows:,}": _value(f"rows-{rows}", per=rows) for rows in (100, 1_000)}
+_PER_ROW = {
+    "per row of 100": _value("rows-100", per=100),
+    "per row of 1,000": _value("rows-1000", per=1_000),
+    "1,000 rows": _relative("rows-1000", unit=" ms", per=1_000),
+}
 _WEB = {"one at a time": "one-string", "16 in flight": "string"}
 _CALLERS = {"1 caller": "one", "64 callers": "many"}
 
