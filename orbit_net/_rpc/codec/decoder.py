@@ -78,7 +78,8 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
         read_in_order(source, fields, cases, counted=counted, needs_start=False)
         read_rest(source, cases, lambda: _keep(source, "data[start:position]"), counted=counted, group=group)
         if wide:
-            source.line("if type(message) is Message: message.__dict__.update(found)")
+            unchanged = f"Message.__setattr__ is {source.constant('SETTER', cls.__setattr__)}"
+            source.line(f"if type(message) is Message and {unchanged}: message.__dict__.update(found)")
             source.line("else: scatter(message, found)")
         else:
             source.lines(*(assignment(source, cls, name, local[name]) for name in local))

@@ -418,7 +418,7 @@ def gather(message: Any, names: Iterable[str]) -> dict[str, Any]:
 
 
 def scatter(message: Any, values: dict[str, Any]) -> None:
-    """Assign what :func:`gather` has returned."""
+    """Assign the fields one by one, for a subclass or a class with its own ``__setattr__``."""
     for name, value in values.items():
         setattr(message, name, value)
 

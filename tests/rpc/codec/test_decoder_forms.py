@@ -84,3 +84,16 @@ def test_wide_message_merges_into_an_instance_of_a_subclass_with_slots():
     kind = wide()
     message = dataclasses.make_dataclass("Slotted", [], bases=(kind,), slots=True, eq=False)(f1=1)
     assert (parse(kind, b"\x10\x05", message).f1, message.f2) == (1, 5)
+
+
+def test_wide_message_calls_a_setattr_that_is_added_after_its_first_use():
+    kind, seen = wide(), []
+    kind.parse(b"")
+
+    def note(self, name, value):
+        seen.append(name)
+        object.__setattr__(self, name, value)
+
+    kind.__setattr__ = note
+    assert kind.parse(b"\x10\x05").f2 == 5
+    assert seen == [*(one.name for one in dataclasses.fields(kind)), "_unknown_fields"]
