@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -23,10 +22,7 @@ if TYPE_CHECKING:
     Decode = Callable[..., Any]
 
 
-_RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {
-    "new": object.__new__,
-    "Struct": struct.Struct,
-}
+_RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {"new": object.__new__}
 
 
 def encoder_of(cls: type[Message]) -> Encode:
