@@ -9,6 +9,7 @@ from random import Random
 import pytest
 from betterproto2 import OutputFormat
 
+from orbit_net.codec import Codec
 from orbit_net.compiler import load_protos
 from orbit_net.errors import DecodeError, EncodeError
 
@@ -91,6 +92,21 @@ def test_array_fields_decode_as_list_fields_do(kinds):
         assert bytes(arrays.parse(data)) == bytes(lists.parse(data))
         for one in (data, data[: random.randrange(len(data))], b"\x0a\x03abc"):
             assert outcome(arrays, one) == outcome(lists, one)
+
+
+def test_array_fields_count_against_the_element_limit_as_list_fields_do(kinds):
+    lists, arrays = kinds
+    data = bytes(lists(a_float=[0.5] * 100, loose=[0.5] * 5, child=lists(a_double=[1.5] * 100)))
+
+    def outcome(kind, limit):
+        try:
+            return bytes(Codec(max_elements=limit).decode(data, kind))
+        except DecodeError as error:
+            return type(error), str(error)
+
+    found = [outcome(arrays, limit) for limit in range(1, 10)]
+    assert found == [outcome(lists, limit) for limit in range(1, 10)]
+    assert [one == data for one in found] == [False] * 7 + [True] * 2
 
 
 def test_array_field_is_an_array_however_the_message_was_made(kinds):

@@ -127,6 +127,14 @@ def test_import_builds_no_dataclass_and_any_finds_a_class_that_was_never_used(lo
     assert shop.Choice.from_json(text).extra.unpack() == shop.Plain("a")
 
 
+def test_star_import_gives_the_classes_of_eager_code(load):
+    def imported(module):
+        exec(f"from {module.__name__} import *", names := {})
+        return sorted(names), bytes(names["Choice"](card="a"))
+
+    assert imported(load()) == imported(load(eager=True))
+
+
 def test_first_use_works_after_the_module_has_left_sys_modules(load):
     shop = load()
     del sys.modules[shop.__name__]
