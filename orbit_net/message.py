@@ -2,7 +2,6 @@
 
 Generated code imports this module, so its names and arguments never change. A generated module looks like this::
 
-    import betterproto2
     from orbit_net import message as _pb
     from ..message_pool import default_message_pool  # a betterproto2.MessagePool
 
@@ -17,7 +16,7 @@ Generated code imports this module, so its names and arguments never change. A g
         user_id: "int" = _pb.declare(1, "int64", name="userID")
         color: "Color" = _pb.declare(2, "enum", default_factory=lambda: Color(0))
         size: "int | None" = _pb.declare(3, "int32", optional=True, required=True, default=7)
-        tags: "dict[str, Color]" = _pb.declare(4, "map", map_meta=betterproto2.map_meta("string", "enum"))
+        tags: "dict[str, Color]" = _pb.declare(4, "map", map_meta=("string", "enum"))
         ttl: "datetime.timedelta | None" = _pb.declare(5, "message", optional=True, unwrap=lambda: pb.Duration)
 
     @_pb.dataclass

@@ -17,7 +17,7 @@ from orbit_net._rpc.codec.oneofs import oneof_attributes
 _ADDED: Final = ("__init__", "__match_args__", "__dataclass_params__", "__dataclass_fields__") + (
     ("__replace__",) if sys.version_info >= (3, 13) else ()
 )
-"""What ``@dataclass(eq=False, repr=False)`` adds to a class, besides a missing docstring."""
+"""The attributes that ``@dataclass(eq=False, repr=False)`` adds to a class that has a docstring."""
 
 
 def defer_dataclass(cls: type) -> None:

@@ -121,7 +121,7 @@ class Worker(ABC):
     @property
     @abstractmethod
     def end(self) -> str:
-        """How the worker ended, for log messages."""
+        """The worker's exit reason, for log messages."""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self}, {'serving' if self.serving else 'starting'}>"
@@ -175,7 +175,7 @@ class WorkerProcess(Worker):
 
     @property
     def end(self) -> str:
-        """How the process ended, for log messages."""
+        """The process's exit reason, for log messages."""
         code = self._process.exitcode
         if code is not None and code < 0:
             return f"was killed by {signal.Signals(-code).name}"
@@ -239,7 +239,7 @@ class WorkerThread(Worker):
 
     @property
     def end(self) -> str:
-        """How the thread ended, for log messages."""
+        """The thread's exit reason, for log messages."""
         outcome = "did not start" if self._thread.ident is None else "exited"
         return f"{outcome} ({self.reason})" if self.reason else outcome
 
