@@ -42,11 +42,11 @@ def broadcast(message: Any, calls: Iterable[Call], *, compress: bool = True, max
         elif call._hooks.sees_messages:
             if (key := (id(call._context), call._reply_type)) not in copies:
                 copies[key] = call._snapshot(message, data)
-            call._offer(copies[key], len(data), compress)
+            call._offer(data, copies[key], compress)
         else:
             if compress and (name := call._compression) is not None:
                 if (data, name) not in compressed:
                     compressed[data, name] = compression.compress(data, name)
                 data = compressed[data, name]
-            call._queue(data, False)
+            call._offer(data, None, False)
     return refused

@@ -377,8 +377,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         The exception is suppressed unless it is a cancellation.
         """
         if isinstance(error, Exception):
-            if self._offers is not None:
-                await self._offers.wait_sent()
+            if self._senders is not None and self._senders.offered:
+                await self._senders.flush()
             await self._finish_with_exception(error)
         elif error is None and not self._finished:
             await self._finish()
@@ -411,8 +411,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             # KeyboardInterrupt ends the program and is not the handler's result: close() then sends UNAVAILABLE.
             reraise_fatal(error)
             if not late:
-                if self._offers is not None:
-                    await self._offers.wait_sent()
+                if self._senders is not None and self._senders.offered:
+                    await self._senders.flush()
                 await self._finish_with_exception(error)
             if isinstance(error, anyio.get_cancelled_exc_class()):
                 raise
@@ -488,10 +488,6 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             seconds,
         )
 
-    async def _fail_offers(self, error: BaseException) -> None:
-        await self._finish_with_exception(error)
-        self._cancel_handler()
-
     def close(self) -> None:
         """Release the stream after the handler has ended. Internal."""
         if self._timer is not None:
@@ -499,9 +495,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         if self._cancellation is not None:
             self._cancellation.end()
             self._cancellation = None
-        if self._offers is not None:
-            self._offers.close()
-            self._offers = None
+        if self._senders is not None:
+            self._senders.close()
         if self._variables is not None:
             self._variables = None  # it refers to this call
         if self._watches_drain:

@@ -1,19 +1,18 @@
-"""The messages of ``send_nowait`` and ``broadcast`` on their way through a call's hooks.
+"""The messages of ``send_nowait`` and ``broadcast`` that wait for a call's hooks, or for an earlier send.
 
 Hooks run later, and may change a message or ask whose call it is. So each gets its own copy, and the call's context.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from copy import deepcopy
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._rpc.senders import Senders
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -28,56 +27,79 @@ def snapshot(message: Any, message_type: Any, data: bytes, codec: Any) -> Callab
     return partial(deepcopy, deepcopy(message))
 
 
-class Offers:
-    """The messages that still have to pass one call's async hooks.
+class Offer(NamedTuple):
+    """A message of ``size`` bytes that no task waits for. ``send()`` queues it, and runs in ``context``."""
 
-    A task of its own passes them to ``send(message, compress)`` in order. ``size`` is their encoded size in bytes,
-    which the caller bounds. An exception of ``send`` goes to ``fail``.
+    send: Callable[[], Awaitable[None]]
+    size: int
+    context: Context
+
+
+class ResponseSenders(Senders):
+    """The senders of a server call, with offers in the same queue. A task sends the offers at its front.
+
+    Attributes:
+        offered: The bytes of the offers, which the caller bounds.
+        in_hooks: The sends that needed no turn and are passing the hooks. They precede all offers.
+        ending: Whether the trailers are waiting, so that a further offer would be lost.
     """
 
-    __slots__ = ("_emptied", "_fail", "_messages", "_scope", "_send", "_task", "size")
+    __slots__ = ("_scope", "_task", "ending", "in_hooks", "offered")
 
-    def __init__(
-        self, send: Callable[[Any, bool], Awaitable[None]], fail: Callable[[BaseException], Awaitable[None]]
-    ) -> None:
-        self.size = 0
-        self._send = send
-        self._fail = fail
-        self._messages: deque[tuple[Callable[[], Any], bool, int]] = deque()
-        self._emptied = Signal()
+    def __init__(self) -> None:
+        super().__init__()
+        self.offered = self.in_hooks = 0
+        self.ending = False
         self._scope: anyio.CancelScope | None = None
         self._task: object = None
 
-    def add(self, copy: Callable[[], Any], size: int, context: Context, *, compress: bool) -> None:
-        """Queue the :func:`snapshot` of a message of ``size`` bytes. Does not block."""
-        self._messages.append((copy, compress, size))
-        self.size += size
-        if self._scope is None:
-            self._scope = anyio.CancelScope()
-            self._task = context.copy().run(current_backend().spawn, self._run, self._scope)
+    def offer(self, offer: Offer) -> None:
+        """Queue ``offer`` behind the earlier messages. Does not block."""
+        self.waiting.append(offer)
+        self.offered += offer.size
+        self.advance()
 
-    async def _run(self, scope: anyio.CancelScope) -> None:
+    def advance(self) -> None:
+        """Give the turn to the first sender or offer, unless it has it."""
+        if (first := self._first_offer()) is None:
+            super().advance()
+        elif self._scope is None and not self.in_hooks:
+            self._scope = anyio.CancelScope()
+            self._task = first.context.copy().run(current_backend().spawn, self._send_offers, self._scope)
+
+    def _first_offer(self) -> Offer | None:
+        return first if self.waiting and isinstance(first := self.waiting[0], Offer) else None
+
+    async def _send_offers(self, scope: anyio.CancelScope) -> None:
+        self._holder = anyio.get_current_task().id
         try:
             with scope:
-                try:
-                    while self._messages:
-                        copy, compress, size = self._messages.popleft()
-                        await self._send(copy(), compress)
-                        self.size -= size
-                except Exception as error:  # noqa: BLE001 - user code, with no caller to raise it to
-                    await self._fail(error)
+                while not scope.cancel_called and (offer := self._first_offer()) is not None:
+                    await offer.send()
+                    self.offered -= self.waiting.popleft().size
         finally:
-            self._messages.clear()
-            self.size, self._scope = 0, None
-            self._emptied.set()
+            self._scope = self._holder = None
+            if scope.cancel_called or self._first_offer() is not None:
+                self.close()
+            self.advance()
 
-    async def wait_sent(self) -> None:
-        """Wait until no message is left."""
-        while self._scope is not None:
-            await self._emptied.wait()
+    async def flush(self) -> None:
+        """Wait until the earlier messages are queued on the stream, so that the trailers follow them."""
+        if self.waiting:
+            self.ending = True
+            try:
+                async with self.turn():
+                    pass
+            finally:
+                self.ending = False
 
     def close(self) -> None:
-        """Discard the remaining messages, because the call has ended."""
-        self._messages.clear()
+        """Discard the offers, because the call has ended."""
         if self._scope is not None:
             self._scope.cancel()
+        elif self.offered:
+            senders = [one for one in self.waiting if not isinstance(one, Offer)]
+            self.waiting.clear()
+            self.waiting.extend(senders)
+            self.offered = 0
+            self.advance()

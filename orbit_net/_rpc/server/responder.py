@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextvars import Context, copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar
 
 import anyio
@@ -19,8 +20,7 @@ from orbit_net._rpc.http2 import compression as codings
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net._rpc.interceptor import Hooked
-from orbit_net._rpc.senders import Senders
-from orbit_net._rpc.server.offers import Offers, snapshot
+from orbit_net._rpc.server.offers import Offer, ResponseSenders, snapshot
 from orbit_net._rpc.server.response import (
     NO_FIELDS,
     OK_TRAILERS,
@@ -73,8 +73,7 @@ class Responder(Hooked, Generic[Reply]):
     _early = ""
     _headers_lock: anyio.Lock | None = None
     _sent = 0
-    _senders: Senders | None = None
-    _offers: Offers | None = None
+    _senders: ResponseSenders | None = None
     _variables: Context | None = None
     """The handler's context, for the hooks of offered messages."""
     _status: tuple[Status, str | None] | None = None
@@ -183,37 +182,44 @@ class Responder(Hooked, Generic[Reply]):
         cancelled, nothing was sent and the call stays usable. ``compress=False`` sends this message uncompressed.
         Raises :class:`EncodeError` if the message does not match its type.
         """
-        if self._senders is not None and (self._senders.blocked or self._offers is not None):
+        if self._senders is not None and self._senders.blocked:
             async with self._senders.turn():
                 await self._room()
                 await self._send_through_hooks(message, compress)
-        elif self._hooks.sees_messages or self._trailers_sent or self._stream.failure is not None:
-            await self._send_through_hooks(message, compress)
-        else:
+        elif not (self._hooks.sees_messages or self._trailers_sent or self._stream.failure is not None):
             self._queue(self._encode(message), compress)
+        elif self._server_streaming:
+            senders = self._senders = self._senders or ResponseSenders()
+            senders.in_hooks += 1
+            try:
+                await self._send_through_hooks(message, compress)
+            finally:
+                senders.in_hooks -= 1
+                if senders.offered:
+                    senders.advance()
+        else:
+            await self._send_through_hooks(message, compress)
 
     def send_nowait(self, message: Reply, *, compress: bool = True, max_queued: int = 1_048_576) -> bool:
         """Queue one message without waiting, for a publisher that must not be held up by a slow subscriber.
 
-        Return False, having sent nothing, if the call has ended, if it has more than ``max_queued`` bytes queued, or if
-        a :meth:`send_message` is waiting. Any task of the event loop may call it. Interceptors see a copy a moment
-        later, in this call's context. Raises :class:`EncodeError` if the message does not match its type.
+        Return False, having sent nothing, if the call has ended or has more than ``max_queued`` bytes queued. The
+        message follows that of a :meth:`send_message` in progress. Any task of the event loop may call it. Interceptors
+        see a copy a moment later, in this call's context. Raises :class:`EncodeError` if the message does not match its
+        type.
         """
         if not self._context.timers._is_home():  # noqa: SLF001
             raise LocalProtocolError("send_nowait() must be called in the thread of the server's event loop")
         if not self._has_room(max_queued):
             return False
         data = self._encode(message)
-        if self._hooks.sees_messages:
-            self._offer(self._snapshot(message, data), len(data), compress)
-        else:
-            self._queue(data, compress)
+        self._offer(data, self._snapshot(message, data) if self._hooks.sees_messages else None, compress)
         return True
 
     def _has_room(self, max_queued: int) -> bool:
-        offers, senders = self._offers, self._senders
-        queued = self._stream.queued_bytes + (0 if offers is None else offers.size)
-        return not (self._finished or queued > max_queued or (senders is not None and senders.waiting))
+        senders = self._senders
+        queued = self._stream.queued_bytes + (0 if senders is None else senders.offered)
+        return not (self._finished or queued > max_queued or (senders is not None and senders.ending))
 
     def on_send(self, hook: MessageHook) -> None:
         """Call ``hook(message)`` with each message that is sent, and send what it returns."""
@@ -224,39 +230,42 @@ class Responder(Hooked, Generic[Reply]):
     def _snapshot(self, message: Reply, data: bytes) -> Callable[[], Reply]:
         return snapshot(message, self._reply_type, data, self._context.codec)
 
-    def _offer(self, copy: Callable[[], Reply], size: int, compress: bool) -> None:
-        if (offers := self._offers) is None:
-            offers = self._offers = Offers(self._send_through_hooks, self._fail_offers)
-            self._senders = self._senders or Senders()
+    def _offer(self, data: bytes, copy: Callable[[], Reply] | None, compress: bool) -> None:
+        """Send ``data`` after the earlier messages. A call with hooks sends ``copy()`` instead."""
+        if copy is None and (self._senders is None or not self._senders.waiting):
+            self._queue(data, compress)
+            return
+        self._senders = self._senders or ResponseSenders()
         context = copy_context() if self._variables is None else self._variables
-        offers.add(copy, size + PREFIX_SIZE, context, compress=compress)
+        self._senders.offer(Offer(partial(self._send_offer, data, copy, compress), len(data) + PREFIX_SIZE, context))
 
-    async def _fail_offers(self, error: BaseException) -> None:
-        """End the call, because a hook has failed on a message of :meth:`send_nowait`."""
+    async def _send_offer(self, data: bytes, copy: Callable[[], Reply] | None, compress: bool) -> None:
+        if self._finished:
+            return
+        try:
+            if copy is None:
+                self._queue(data, compress)
+            else:
+                await self._send_through_hooks(copy(), compress)
+        except Exception as error:  # noqa: BLE001 - user code, with no caller to raise it to
+            await self._finish_with_exception(error)
+            self._cancel_handler()
+
+    def _cancel_handler(self) -> None:
         raise NotImplementedError
 
     async def _room(self) -> None:
         """In a sender's turn: wait until the stream's queue has room, or the call has ended."""
         assert self._senders is not None
-        if self._offers is not None:
-            await self._offers.wait_sent()
         if self._senders.full and not self._finished:
             await self._stream.room()
             self._senders.full = False
 
     async def _wait_for_room(self) -> None:
         """Wait until the next message could be queued."""
-        if self._senders is not None and (self._senders.blocked or self._offers is not None):
+        if self._senders is not None and self._senders.blocked:
             async with self._senders.turn():
                 await self._room()
-
-    async def _wait_for_senders(self) -> None:
-        """Wait until the messages of earlier sends are queued, so that the trailers follow them."""
-        if self._senders is not None and self._senders.waiting:
-            async with self._senders.turn():
-                pass
-        if self._offers is not None:
-            await self._offers.wait_sent()
 
     async def _send_through_hooks(self, message: Reply, compress: bool) -> None:
         if self._hooks.sees_messages and not self._finished:
@@ -295,7 +304,7 @@ class Responder(Hooked, Generic[Reply]):
             data = codings.compress(data, self._compression)
         self._sent += 1
         if not self._stream.send(data):
-            self._senders = self._senders or Senders()
+            self._senders = self._senders or ResponseSenders()
             self._senders.full = True
 
     async def send_trailing_metadata(
@@ -320,7 +329,7 @@ class Responder(Hooked, Generic[Reply]):
             LocalProtocolError: The call has already ended, or the status is OK and a unary response has no message.
         """
         if self._senders is not None:
-            await self._wait_for_senders()
+            await self._senders.flush()
         if self._trailers_sent:
             raise LocalProtocolError("cannot send trailers: the call has already ended")
         status = checked_status(status, status_message)
@@ -402,7 +411,7 @@ class Responder(Hooked, Generic[Reply]):
     async def _finish(self) -> None:
         """Send the trailers for a handler that has returned."""
         if self._senders is not None:
-            await self._wait_for_senders()
+            await self._senders.flush()
             if self._finished:
                 return
         # A unary response has exactly one message: OK without it would be a protocol error at the client.

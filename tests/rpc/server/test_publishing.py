@@ -315,3 +315,65 @@ async def test_snapshot_of_a_custom_message_is_independent():
     message["values"].append(2)
     copy()["values"].append(3)
     assert copy() == {"values": [1]}
+
+
+async def delay_slow_messages(call, proceed):
+    async def hook(message):
+        await anyio.sleep(message.startswith(b"slow"))
+        if message == b"announced":
+            await call.send_message(b"announcement")
+        return message
+
+    call.on_send(hook)
+    await proceed(call)
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+@pytest.mark.parametrize("waits_for", ["a hook", "room", "both"])
+async def test_offer_follows_a_waiting_send_and_is_refused_only_for_queued_bytes(waits_for, cancelled):
+    room, interceptors = Room(), [] if waits_for == "room" else [delay_slow_messages]
+    first = b"" if waits_for == "a hook" else bytes(500_000)
+    async with in_memory(room, server_interceptors=interceptors) as (server, channel, stub):
+        async with stub.count(b"") as replies, anyio.create_task_group() as tasks:
+            await until(lambda: room.calls)
+            [call], scope = room.calls, anyio.CancelScope()
+
+            async def send_slow():
+                with scope:
+                    await call.send_message(b"slow")
+
+            await call.send_message(first)
+            tasks.start_soon(send_slow)
+            await turns(5)
+            assert broadcast(b"1", [call]) == []
+            tasks.start_soon(call.send_message, b"2")
+            await turns(5)
+            assert call.send_nowait(large := bytes(1_100_000))
+            assert broadcast(b"too much", [call]) == [call]
+            if cancelled:
+                scope.cancel()
+            room.closing.set()
+            assert [reply async for reply in replies] == [first, *[b"slow"] * (not cancelled), b"1", b"2", large]
+        await assert_no_leaks(server, channel)
+
+
+@pytest.mark.parametrize("ending", [b"", b"abort"])
+async def test_call_ends_under_a_steady_publisher_and_delivers_all_that_it_accepted(ending):
+    room, accepted = Room(), 0
+    async with in_memory(room, server_interceptors=[delay_slow_messages], hang=100) as (_, _, stub):
+        async with stub.count(ending) as replies:
+            await until(lambda: room.calls)
+            room.closing.set()
+            while room.calls[0].send_nowait(b"slow"):
+                accepted += 1
+                await anyio.sleep(0.3)
+            assert {await anext(replies) for _ in range(accepted)} == {b"slow"}
+
+
+async def test_hook_of_an_offer_can_send_a_message_of_its_own():
+    room = Room()
+    async with in_memory(room, server_interceptors=[delay_slow_messages]) as (_, _, stub), stub.count(b"") as replies:
+        await until(lambda: room.calls)
+        assert broadcast(b"announced", room.calls) == []
+        room.closing.set()
+        assert [reply async for reply in replies] == [b"announcement", b"announced"]
