@@ -1,14 +1,17 @@
 """Cancels a handler or a request iterator as asyncio programs expect: once, so that its cleanup can await.
 
 A cancelled anyio scope cancels every later await too, and ``Task.cancel()`` ignores the shielded scopes that protect a
-handler's critical sections. So a handler runs in two scopes. The outer one is cancelled, and the inner one shields the
-handler from it, except for a moment whenever the handler has suspended. The first such moment outside a shield of the
-handler's own delivers the cancellation, and is the last.
+handler's critical sections. So a handler runs in two scopes. The outer one is cancelled, which anyio's checkpoints,
+locks and threads can see. Once that has reached the handler, the inner one becomes a shield.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeAlias
+
+import anyio
 
 from orbit_net._base.aio.backend import asyncio_module
 from orbit_net._base.aio.user_errors import cancelled_once
@@ -30,7 +33,7 @@ class Cancellation:
     After ``seconds`` the ``inner`` scope is cancelled, and with it every await. ``expired()`` is called then.
     """
 
-    __slots__ = ("_delivered", "_due", "_inner", "_loop", "_outer", "_task", "_timer", "_work")
+    __slots__ = ("_delivered", "_first", "_inner", "_native", "_outer", "_task", "_timer", "_work")
 
     def __init__(
         self, running: Running, outer: CancelScope, inner: CancelScope, seconds: float, expired: Callable[[], object]
@@ -39,55 +42,59 @@ class Cancellation:
         self._work, steps.work = steps.work, self
         self._outer, self._inner = outer, inner
         cancelled_once.update((outer, id(self._task)))  # the tasks of its groups are cancelled too
-        self._loop = self._task.get_loop()
-        self._delivered = self._due = False
-        self._timer = self._loop.call_later(seconds, self._expire, expired)
-        inner.shield = True
+        self._timer = self._task.get_loop().call_later(seconds, self._expire, expired)
+        self._first = True  # the handler has not run since
+        self._native = False  # Task.cancel() was called here, and not by anyio
+        requests = self._task.cancelling()
         outer.cancel()
-        self._deliver()
-        if self._task is asyncio_module().current_task(self._loop):  # it has ended its own call, and suspends later
-            self._loop.call_soon(self._deliver)
-
-    def _deliver(self) -> None:
-        if not self._delivered:
-            requests = self._task.cancelling()
-            self._inner.shield = False
-            self._inner.shield = True
-            if self._task.cancelling() > requests:
-                self._delivered = self._due = True
+        # Shield now, and not when the handler resumes: anyio would meanwhile cancel a task that it awaits again.
+        self._delivered = inner.shield = self._task.cancelling() > requests
 
     def send(self, value: Any) -> Any:
         """Resume the handler for one step."""
-        self._due = False
         return self._suspended(self._work.send(value))
 
     def throw(self, *error: Any) -> Any:
         """Raise an exception inside the handler, and run it for one step."""
         cancelled = asyncio_module().CancelledError
-        if self._due and type(error[0]) is cancelled:
-            # A task group of anyio would take anyio's own exception for that of its scope, and suppress it.
-            error = (cancelled(),)
-        self._due = False
+        if type(error[0]) is cancelled:
+            # from_thread.check_cancelled() names the scope. If it did not, the next await would be cancelled too.
+            if (self._first and self._delivered) or f"{id(self._outer):x}" in str(error[0]):
+                self._delivered = self._inner.shield = True
+                error = (cancelled(),)  # a task group of anyio would suppress anyio's own exception
+            elif self._first:
+                # A scope of the handler was cancelled just before. It catches its exception only behind a shield.
+                self._inner.shield = True
         try:
             return self._suspended(self._work.throw(*error))
         finally:
             del error  # avoid a reference cycle with this frame
 
     def _suspended(self, awaited: Any) -> Any:
+        """Deliver the cancellation, unless the handler waits in a shielded or cancelled scope of its own."""
+        self._first = False
         if not self._delivered:
-            self._loop.call_soon(self._deliver)
+            self._inner.shield = False
+            if anyio.current_effective_deadline() == -inf:
+                self._inner.shield = True
+                self._delivered = self._native = self._inner.shield = anyio.current_effective_deadline() != -inf
+                if self._native:
+                    self._task.cancel()
         return awaited
 
     def _expire(self, expired: Callable[[], object]) -> None:
         expired()
-        self._delivered = True
+        self._delivered, self._first = True, False
         self._inner.cancel()
 
     def end(self) -> None:
-        """Stop, because the handler has ended."""
-        self._delivered = True
+        """Stop, because the handler has ended and exited ``inner``."""
         self._timer.cancel()
         cancelled_once.difference_update((self._outer, id(self._task)))
+        if self._native:
+            self._task.uncancel()
+        with suppress(RuntimeError):  # the event loop has closed
+            self._inner.cancel()  # for the threads that the handler has abandoned
 
     def __getattr__(self, name: str) -> Any:
         """Return the coroutine's ``cr_frame``, ``cr_await`` and the like, which debuggers follow."""

@@ -29,7 +29,7 @@ class Handlers:
 
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         """Run the handler of a call."""
-        call._cleanup_timeout = self._cleanup  # noqa: SLF001
+        call._runner.cleanup_timeout = self._cleanup  # noqa: SLF001
         self._running[call] = None
         try:
             await proceed(call)
@@ -41,4 +41,4 @@ class Handlers:
     def cancel(self) -> None:
         """Cancel all running handlers. Does not wait."""
         for call in self._running:
-            call._cancel_handler()  # noqa: SLF001
+            call._runner.cancel(call)  # noqa: SLF001

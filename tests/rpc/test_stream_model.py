@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 from orbit_net._rpc.client import call as client_call
-from orbit_net._rpc.server import call as server_call
+from orbit_net._rpc.server import runner
 from orbit_net._rpc.server.responder import Responder
 from orbit_net.client import ClientStream
 from support.seeding import SEED
@@ -53,7 +53,7 @@ def send_queues_before_it_waits(patch):
 
 
 def cleanup_is_cancelled_again(patch):
-    patch.setattr(server_call, "Cancellation", lambda _, outer, *__: outer.cancel())
+    patch.setattr(runner, "Cancellation", lambda _, outer, *__: outer.cancel())
 
 
 @pytest.mark.slow

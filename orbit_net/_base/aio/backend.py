@@ -176,6 +176,7 @@ class EventLoop:
         "call_at",
         "call_soon",
         "clock",
+        "current_task",
         "new_scope",
         "new_wakeup",
         "spawn",
@@ -189,6 +190,7 @@ class EventLoop:
             self._running = partial(_or_none, trio_module().lowlevel.current_trio_token)
         self.asyncio_task = partial(asyncio_module().current_task, loop) if _is_asyncio(loop) else None
         """Returns the current task. None on trio."""
+        self.current_task: Callable[[], Any] = self.asyncio_task or trio_module().lowlevel.current_task
         self.clock = clock(loop)
         self.call_at: Callable[[float, Callable[[], object]], Any] | None = getattr(loop, "call_at", None)
         """Schedules a callback outside any task and returns a cancellable handle. None on trio."""

@@ -93,6 +93,8 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "compression": (Choice(("gzip", "deflate")), "compression of responses; default: none"),
         "backlog": (Count(), "length of the listening socket's accept queue"),
         "hide_methods": (Flag(), "run interceptors for calls to unknown methods too"),
+        "cancellation": (Choice(("once", "anyio")), "on asyncio, cancel a handler once, or at every await as anyio"),
+        "cleanup_timeout": (_TIME, "time for the cleanup of a handler that was cancelled once"),
     },
     "transport": {
         "max_connections_per_endpoint": (Count(), "maximum connections to one other node"),

@@ -1,29 +1,23 @@
 """The server side of one call: :class:`ServerStream`, compatible with grpclib's server stream.
 
-This module has the request, the deadline and the handler's lifecycle. The response is in :mod:`.responder`.
+This module has the request and the deadline. The response is in :mod:`.responder`, and :mod:`.runner` runs the handler.
 """
 
 from __future__ import annotations
 
-import logging
 from contextlib import contextmanager
-from contextvars import ContextVar, copy_context
 from dataclasses import replace
-from functools import cache, partial
-from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+from functools import cache
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
-from grpclib.const import Handler
 from grpclib.exceptions import GRPCError
 from grpclib.metadata import Deadline
 
-from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
-from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.codec.codec import decode_failure
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.compression import decompress
@@ -35,6 +29,7 @@ from orbit_net._rpc.server.response import (
     conclude,
     http_template,
 )
+from orbit_net._rpc.server.runner import HandlerRunner, current, run_call, run_handler
 from orbit_net._rpc.transport.connection import Connection
 from orbit_net.errors import CodecError, LocalProtocolError
 from orbit_net.status import Status
@@ -44,8 +39,8 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from anyio import CancelScope
+    from grpclib.const import Handler
 
-    from orbit_net._rpc.cancellation import Running
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.server.call_stats import Arrival, ServerReport
     from orbit_net._rpc.server.context import ServerContext
@@ -62,19 +57,11 @@ if TYPE_CHECKING:
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
-_log: Final = logging.getLogger("orbit_net.server")
-
-_EARLY: Final = " when {}; set it earlier, or use ServerSettings(response_headers='first-reply')"
-_ON_FIRST_READ: Final = _EARLY.format("the handler first read a request")
-_ON_HANDLER_START: Final = _EARLY.format("the handler was called")
-
-_current: ContextVar[ServerStream[Any, Any]] = ContextVar("orbit_net_call")
-
 
 def current_call() -> ServerStream[Any, Any]:
     """Return the call that this task or thread handles; raises :class:`LocalProtocolError` outside a handler."""
     try:
-        return _current.get()
+        return current.get()
     except LookupError:
         raise LocalProtocolError("current_call() was called outside a handler") from None
 
@@ -104,7 +91,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     """The server side of one call: receives requests and sends responses.
 
     The handler is cancelled when the client cancels or disconnects, or the deadline expires. On asyncio that happens
-    once, and its cleanup may await for ``ServerSettings.cleanup_timeout``. One task may receive while several send.
+    once by default (``ServerSettings.cancellation``). One task may receive while several send.
     :meth:`recv_message` raises :class:`grpclib.GRPCError` for an invalid request; if the handler does not catch it, the
     client gets that status.
 
@@ -120,20 +107,12 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     _timer: Timer | None = None
     _deadline: float | None = None
     _received = 0
-    _handled = False
     _unhooked: bytes | None = None
     """A request whose hooks were cancelled. The next receive repeats them."""
     _arrival: Arrival | None = None
     _report: ServerReport | None = None
     _thread: HandlerThread | None = None
     _http: HttpContext | None = None
-    _outer_scope: CancelScope | None = None
-    _running: Running | None = None
-    """Set while a handler runs on asyncio."""
-    _cancellation: Cancellation | None = None
-    _cleanup_timeout: float | None = None
-    """Replaces the server's setting."""
-    scope: CancelScope | None = None
     cancelled = False
     """Whether the client has cancelled or disconnected, or the deadline has expired."""
     message_size = 0
@@ -149,6 +128,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         self._compression = head.compression
         self._reply_type: type[Reply] = handler.reply_type
         self._handler = handler
+        self._runner = HandlerRunner()
         self._request_type: type[Request] = handler.request_type
         stream.on_failure = self._failed
         block = stream.headers
@@ -316,7 +296,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             and self._context.settings.response_headers == "first-request"
             and not self._head.defers_headers
         ):
-            await self._open_response(_ON_FIRST_READ)
+            await self._open_response("the handler first read a request")
         received = await stream.receive()
         if received is None:
             if stream.failure is not None:
@@ -364,7 +344,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             raise StopAsyncIteration
         return message
 
-    # --- running the handler ---
+    # --- the end ---
 
     async def __aenter__(self) -> Self:
         return self
@@ -377,80 +357,29 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         The exception is suppressed unless it is a cancellation.
         """
         if isinstance(error, Exception):
-            if self._senders is not None and self._senders.offered:
-                await self._senders.flush()
             await self._finish_with_exception(error)
         elif error is None and not self._finished:
             await self._finish()
         return isinstance(error, Exception)
 
-    async def run(self) -> None:
-        """Run the interceptors and the handler, and send the resulting status. Internal.
+    run = run_call
+    handle = run_handler
 
-        Re-raises KeyboardInterrupt, SystemExit and any cancellation, which may come from the event loop's shutdown.
-        """
-        _current.set(self)
-        if self._deadline is not None:
-            inherited_deadline.set(self._deadline)
-        if self._arrival is not None:
-            arrival, self._arrival = self._arrival, None
-            report = _reports()(arrival, self._head, self._stream)
-            if report.observers:
-                self._report = report
-        try:
-            if self._context.chain is None:
-                await self.handle()
-            else:
-                await self._context.chain(self)
-            if not self._finished:
-                await self._finish()
-        except BaseException as error:
-            late = self._finished
-            if late:
-                self._log_late(error)
-            # KeyboardInterrupt ends the program and is not the handler's result: close() then sends UNAVAILABLE.
-            reraise_fatal(error)
-            if not late:
-                if self._senders is not None and self._senders.offered:
-                    await self._senders.flush()
-                await self._finish_with_exception(error)
-            if isinstance(error, anyio.get_cancelled_exc_class()):
-                raise
+    @property
+    def scope(self) -> CancelScope | None:
+        """The cancel scope of the handler, while it runs. Not for use by applications."""
+        return self._runner.scope
 
-    async def handle(self) -> None:
-        """Run the handler, as the last step of the interceptor chain. Its exceptions propagate. Internal."""
-        if self._handled:
-            raise LocalProtocolError(f"an interceptor called next() more than once for {self.method}")
-        self._handled = True
-        func = self._handler.func
-        if self._hooks.sees_metadata:
-            self._metadata, func = await self._hooks.built_in.dispatch_request(self, func, self._head.content_type)
-        # After the interceptors and hooks, so that a call they reject gets a trailers-only response.
-        if self._context.settings.response_headers == "at-once" and (self._client_streaming or self._server_streaming):
-            await self._open_response(_ON_HANDLER_START)
-        if self._hooks.sees_messages:
-            self._variables = copy_context()
-        await func(self)
-        # The call keeps its deadline and its place in a concurrency limit until a large last message is mostly sent.
-        if self._senders is not None:
-            await self._wait_for_room()
+    @scope.setter
+    def scope(self, scope: CancelScope | None) -> None:
+        self._runner.scope = scope
 
-    async def _route(self) -> bool:
-        """Run the handler that the server's router chooses. Return False if there is none."""
-        router = self._context.router
-        handler: Any = None if router is None else router(self)
-        if isawaitable(handler):
-            handler = await handler
-        if handler is None:
-            return False
-        if not isinstance(handler, Handler):
-            raise TypeError(f"the router returned a {type(handler).__name__}, not a grpclib.const.Handler or None")
-        self._client_streaming, self._server_streaming = handler.cardinality.value
-        self._handler, self._request_type, self._reply_type = handler, handler.request_type, handler.reply_type
-        if self._context.settings.response_headers == "at-once" and (self._client_streaming or self._server_streaming):
-            await self._open_response(_ON_HANDLER_START)
-        await handler.func(self)
-        return True
+    def _report_start(self) -> None:
+        assert self._arrival is not None
+        arrival, self._arrival = self._arrival, None
+        report = _reports()(arrival, self._head, self._stream)
+        if report.observers:
+            self._report = report
 
     def _failed(self) -> None:
         """Handle a stream failure: send its status if possible, and cancel the handler."""
@@ -459,42 +388,18 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         # lost connection it does not.
         if failure is not None and failure.error_code is None and not self._stream.connection.closed:
             self._try_trailers(failure.status, failure.message)
-        self._cancel_handler()
+        self._runner.cancel(self)
 
     def expire(self) -> None:
         """Send DEADLINE_EXCEEDED and cancel the handler. Called by the deadline's timer."""
         # The status first, so that the handler's cleanup cannot delay it.
         self._try_trailers(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
-        self._cancel_handler()
-
-    def _cancel_handler(self) -> None:
-        self.cancelled = True
-        scope, outer = self.scope, self._outer_scope
-        if scope is None or self._cancellation is not None:
-            return
-        # An adapter may have replaced the scope with a cancellation of its own.
-        if self._running is None or outer is None or not isinstance(scope, anyio.CancelScope):
-            scope.cancel()
-        else:
-            own = self._cleanup_timeout
-            seconds = self._context.settings.cleanup_timeout if own is None else own
-            self._cancellation = Cancellation(self._running, outer, scope, seconds, partial(self._log_slow, seconds))
-
-    def _log_slow(self, seconds: float) -> None:
-        _log.warning(
-            "the handler of %s is still running %g s after it was cancelled; cancelling it again "
-            "(ServerSettings.cleanup_timeout)",
-            self.method,
-            seconds,
-        )
+        self._runner.cancel(self)
 
     def close(self) -> None:
         """Release the stream after the handler has ended. Internal."""
         if self._timer is not None:
             self._context.timers.cancel(self._timer)
-        if self._cancellation is not None:
-            self._cancellation.end()
-            self._cancellation = None
         if self._senders is not None:
             self._senders.close()
         if self._variables is not None:

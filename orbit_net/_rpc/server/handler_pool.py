@@ -11,7 +11,6 @@ import anyio
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._rpc.deadline import in_steps
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import TaskOwner
@@ -27,32 +26,27 @@ class HandlerPool:
     the calls that were submitted and have not been closed.
     """
 
-    __slots__ = ("_asyncio_task", "_context", "_new_scope", "_tasks", "busy")
+    __slots__ = ("_context", "_current_task", "_new_scope", "_tasks", "busy")
 
     def __init__(self, tasks: TaskOwner) -> None:
         self._tasks = tasks
         self._context = copy_context()
         here = current_backend()
-        self._new_scope, self._asyncio_task = here.new_scope, here.asyncio_task
+        self._new_scope, self._current_task = here.new_scope, here.current_task
         self.busy = 0
 
     def submit(self, call: ServerStream[Any, Any]) -> None:
         """Run ``call`` soon. Does not block."""
         self.busy += 1
-        call._outer_scope = self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
+        call._runner.outer = self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
         try:
             try:
                 # The client may have reset the call since it was submitted.
                 if not call.cancelled:
-                    with self._new_scope() as call.scope:
-                        # Cork the writer, so that headers, response and trailers go out in one write.
-                        writer = call.writer
-                        steps = in_steps(call.run(), writer.cork, writer.uncork)
-                        if self._asyncio_task is not None:
-                            call._running = self._asyncio_task(), steps
-                        await steps
+                    with self._new_scope() as call._runner.scope:
+                        await call._runner.start(call, self._current_task())
             finally:
                 self._close(call)
         except anyio.get_cancelled_exc_class():
@@ -62,9 +56,8 @@ class HandlerPool:
             _log.exception("internal error in a handler task")
 
     def _close(self, call: ServerStream[Any, Any]) -> None:
-        call.scope = call._running = None
         self.busy -= 1
-        call.close()
+        call._runner.end(call)
 
     def __repr__(self) -> str:
         return f"<HandlerPool {self.busy} busy>"

@@ -15,6 +15,7 @@ from orbit_net._rpc.http2.compression import accepted_by
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import check_binary, decode_metadata
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
+from orbit_net._rpc.server.runner import run_routed
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -146,7 +147,7 @@ def not_found(path: str) -> str:
 
 
 async def _route(call: Any) -> None:
-    if not await call._route():  # noqa: SLF001 - a ServerStream
+    if not await run_routed(call):
         raise GRPCError(Status.UNIMPLEMENTED, not_found(call.method))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextvars import Context, copy_context
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar
 
 import anyio
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.grpclib_events import ServerEvents
     from orbit_net._rpc.server.load import Load, OrcaLoadReport
     from orbit_net._rpc.server.request import RequestHead
+    from orbit_net._rpc.server.runner import HandlerRunner
     from orbit_net._rpc.server.stream import CallStream
 
 _log = logging.getLogger("orbit_net.server")
@@ -62,6 +63,7 @@ class Responder(Hooked, Generic[Reply]):
     _hooks: CallHooks[ServerEvents]
     _stream: CallStream
     _head: RequestHead
+    _runner: HandlerRunner
     _compression: str | None
     _server_streaming: bool
 
@@ -150,11 +152,11 @@ class Responder(Hooked, Generic[Reply]):
             self._initial = [*self._initial, *encode_metadata(metadata)]
         self._send_headers()
 
-    async def _open_response(self, early: str) -> None:
+    async def _open_response(self, when: str) -> None:
         """Send the headers before any message: a client may wait for them before it sends."""
         # Even if a request has already arrived, or a handler that sets its metadata late would fail only sometimes.
         if not (self._trailers_sent or self._stream.failure is not None):
-            self._early = early
+            self._early = _hint(when)
             if self._hooks.sees_metadata:
                 await self._dispatch_headers()
             else:
@@ -249,10 +251,7 @@ class Responder(Hooked, Generic[Reply]):
                 await self._send_through_hooks(copy(), compress)
         except Exception as error:  # noqa: BLE001 - user code, with no caller to raise it to
             await self._finish_with_exception(error)
-            self._cancel_handler()
-
-    def _cancel_handler(self) -> None:
-        raise NotImplementedError
+            self._runner.cancel(self)  # type: ignore[arg-type]
 
     async def _room(self) -> None:
         """In a sender's turn: wait until the stream's queue has room, or the call has ended."""
@@ -433,6 +432,8 @@ class Responder(Hooked, Generic[Reply]):
 
     async def _finish_with_exception(self, error: BaseException) -> None:
         """Send the status for a handler's exception. Log the exception unless it is a valid GRPCError."""
+        if self._senders is not None and self._senders.offered and not self._finished:
+            await self._senders.flush()
         if self._finished:
             self._log_late(error)
             return
@@ -554,3 +555,8 @@ class Responder(Hooked, Generic[Reply]):
             reraise_fatal(error)
             _log.exception("failed to build the load report for %s", self.method)
             return None
+
+
+@cache  # so that idle streams share the text
+def _hint(when: str) -> str:
+    return f" when {when}; set it earlier, or use ServerSettings(response_headers='first-reply')"

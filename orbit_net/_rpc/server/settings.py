@@ -91,6 +91,9 @@ class ServerSettings:
             that an unauthenticated client cannot probe which methods exist.
         cleanup_timeout: On asyncio, the time that a cancelled handler gets for awaits in its cleanup. After that it is
             logged, and cancelled at every await. On trio, shield such awaits.
+        cancellation: How a handler is cancelled on asyncio. "once": as by ``Task.cancel()``, so that its cleanup can
+            await. "anyio": at every await outside a shield, as on trio. ``anyio.run_process`` needs that to kill its
+            process.
     """
 
     max_receive_message: int | None = None
@@ -111,6 +114,7 @@ class ServerSettings:
     adaptive_window: bool = False
     hide_methods: bool = False
     cleanup_timeout: Seconds = seconds(10.0)
+    cancellation: Literal["once", "anyio"] = "once"
 
     def __post_init__(self) -> None:
         whole("ServerSettings.max_send_message", self.max_send_message, 0, optional=True)
@@ -123,6 +127,8 @@ class ServerSettings:
             raise invalid_argument(
                 "ServerSettings.response_headers", self.response_headers, f"one of {', '.join(known)}"
             )
+        if self.cancellation not in ("once", "anyio"):
+            raise invalid_argument("ServerSettings.cancellation", self.cancellation, "one of once, anyio")
         check_encodings(self.compression, self.accept_compression)
         self.wire()
 

@@ -203,6 +203,58 @@ async def test_handler_that_outlives_the_cleanup_timeout_is_cancelled_again_and_
     assert re.search(r"/test.Echo/Chat .* 3 s .*cleanup_timeout", record.getMessage())
 
 
+@pytest.mark.parametrize("primitive", [anyio.Lock, lambda: anyio.Semaphore(4), lambda: anyio.CapacityLimiter(4)])
+async def test_free_lock_between_shielded_steps_delivers_the_cancellation(primitive, anyio_backend_name):
+    async def work(_):
+        for _ in range(5):
+            async with primitive():
+                with anyio.CancelScope(shield=True):
+                    await anyio.sleep(1)
+                    service.events.append("step")
+
+    service = Subscriber(work)
+    assert await run(service) == ["step", *["cleaned"] * (anyio_backend_name == "asyncio")]
+
+
+@asyncio_only
+async def test_task_that_is_awaited_after_a_shielded_section_is_cancelled_once():
+    async def child():
+        try:
+            await anyio.sleep_forever()
+        finally:
+            await service.clean_up()
+
+    async def work(_):
+        task = asyncio.create_task(child())
+        with anyio.CancelScope(shield=True):
+            await anyio.sleep(1)
+        service.events.append(anyio.current_effective_deadline())
+        await task
+
+    service = Subscriber(work)
+    assert await run(service) == [float("-inf"), "cleaned", "cleaned"]
+
+
+@asyncio_only
+async def test_scope_that_is_cancelled_together_with_its_handler_does_not_cost_the_cleanup():
+    async def work(stream):
+        with anyio.CancelScope() as scope:
+            asyncio.get_running_loop().call_soon(lambda: (scope.cancel(), stream.expire()))
+            await anyio.sleep_forever()
+        await anyio.sleep_forever()
+
+    assert await run(Subscriber(work)) == ["cleaned"]
+
+
+async def test_anyio_rule_cancels_an_unshielded_cleanup():
+    assert await run(Subscriber(sleep), settings=ServerSettings(cancellation="anyio")) == []
+
+
+async def test_unknown_cancellation_rule_is_rejected():
+    with pytest.raises(ValueError, match="once, anyio"):
+        ServerSettings(cancellation="trio")
+
+
 @pytest.mark.parametrize("anyio_backend", ["trio"])
 async def test_unshielded_cleanup_is_cancelled_on_trio():
     assert await run(Subscriber(sleep)) == []
@@ -210,12 +262,15 @@ async def test_unshielded_cleanup_is_cancelled_on_trio():
 
 @asyncio_only
 @pytest.mark.parametrize("transport", ["http1", "http2", "asgi"])
-async def test_cleanup_can_await_after_a_web_client_disconnects(transport):
+@pytest.mark.parametrize("shielded", [False, True])
+async def test_cleanup_can_await_after_a_web_client_disconnects(transport, shielded):
     events = []
 
     async def hook(_):
         try:
             events.append("started")
+            with anyio.CancelScope(shield=shielded):
+                await until(lambda: current_call().cancelled)
             await anyio.sleep_forever()
         finally:
             await anyio.sleep(0.01)

@@ -23,31 +23,22 @@ variable = ContextVar("variable", default="unset")
 
 
 class Job:
-    """A call that records what happens to it, and is its own writer."""
+    """A call that records what happens to it, and is its own runner."""
 
     def __init__(self, work=None):
-        self.writer = self
-        self.corked = False
+        self._runner = self
         self.scope = None
         self.cancelled = False
         self.closed = 0
         self.started = False
         self.work = work
 
-    async def run(self):
-        assert self.corked
+    async def start(self, call, task):
         self.started = True
         if self.work is not None:
             await self.work()
 
-    def cork(self):
-        self.corked = True
-
-    def uncork(self):
-        self.corked = False
-
-    def close(self):
-        assert not self.corked
+    def end(self, call):
         self.closed += 1
 
 
@@ -65,7 +56,7 @@ async def test_cancelling_a_scope_closes_only_its_call(handlers):
     assert handlers.busy == 2
     first.scope.cancel()
     await until(lambda: first.closed)
-    assert (first.closed, first.scope, second.closed, handlers.busy) == (1, None, 0, 1)
+    assert (first.closed, second.closed, handlers.busy) == (1, 0, 1)
 
 
 async def test_call_that_is_reset_before_it_starts_is_closed_and_never_run(handlers):

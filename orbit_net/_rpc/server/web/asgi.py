@@ -10,11 +10,11 @@ from urllib.parse import quote, unquote
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import cancellation_probe, current_backend
 from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.user_errors import is_cancelled
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
-from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net._rpc.server.server import Server
@@ -127,35 +127,23 @@ class AsgiExchange(BufferedExchange):
                 scope.cancel()
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
+        runner = call._runner  # noqa: SLF001
+        task, cancelling = current_backend().current_task(), cancellation_probe()
+        requests = cancelling()
         try:
-            with anyio.CancelScope() as call._outer_scope:  # noqa: SLF001
-                await self._run_handler(call)
-        finally:
-            self._waiting = False
-            call.scope = call._running = None  # noqa: SLF001
-            call.close()
-
-    async def _run_handler(self, call: ServerStream[Any, Any]) -> None:
-        with anyio.CancelScope() as call.scope:
-            # A small body has usually arrived with the headers.
-            if 0 < (self.request.content_length or 0) <= _SMALL:
-                await self._read_once()
-            if not call.cancelled:
-                await self._run_steps(call, call.scope)
-
-    async def _run_steps(self, call: ServerStream[Any, Any], scope: anyio.CancelScope) -> None:
-        steps = in_steps(call.run(), self.writer.cork, self.writer.uncork, partial(self._step, copy_context()))
-        current_task = current_backend().asyncio_task
-        if current_task is None:
-            await steps
-            return
-        task = current_task()
-        call._running, requests = (task, steps), task.cancelling()  # noqa: SLF001
-        try:
-            await steps
+            try:
+                with anyio.CancelScope() as runner.outer, anyio.CancelScope() as runner.scope:
+                    # A small body has usually arrived with the headers.
+                    if 0 < (self.request.content_length or 0) <= _SMALL:
+                        await self._read_once()
+                    if not call.cancelled:
+                        await runner.start(call, task, partial(self._step, copy_context()))
+            finally:
+                self._waiting = False
+                runner.end(call)
         except anyio.get_cancelled_exc_class():
             # The task is the ASGI server's, which must see its own cancellation but not that of the call.
-            if not call.cancelled or scope.cancel_called or task.cancelling() != requests + 1:
+            if not call.cancelled or cancelling() > requests or is_cancelled():
                 raise
 
     def _step(self, context: Context, step: Callable[[Any], Any], argument: Any) -> Any:

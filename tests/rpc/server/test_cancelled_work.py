@@ -1,0 +1,73 @@
+"""The threads and processes that a handler runs through anyio stop when it is cancelled."""
+
+import sys
+import threading
+
+import anyio
+import pytest
+
+from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.server import ServerSettings
+from support.echo import Echo
+from support.memory import in_memory
+from support.settle import assert_no_leaks, until
+from support.timeouts import HANG
+
+pytestmark = pytest.mark.anyio
+
+
+async def cancel_when(started, work, rule):
+    class Working(Echo):
+        async def chat(self, stream):
+            await work()
+
+    settings = ServerSettings(cancellation=rule, cleanup_timeout=10 * HANG)
+    async with in_memory(Working(), settings=settings) as (server, channel, stub):
+        async with stub.chat() as call:
+            await call.send_request()
+            await until(started)
+        await assert_no_leaks(server, channel)
+
+
+@pytest.mark.parametrize("rule", ["once", "anyio"])
+@pytest.mark.parametrize("abandon", [False, True])
+async def test_thread_that_polls_sees_the_cancellation(rule, abandon, anyio_backend_name):
+    events, test_ended = set(), threading.Event()
+
+    def poll():
+        events.add("started")
+        try:
+            while not test_ended.wait(0.001):
+                anyio.from_thread.check_cancelled()
+        finally:
+            events.add("stopped")
+
+    async def work():
+        try:
+            await anyio.to_thread.run_sync(poll, abandon_on_cancel=abandon)
+        finally:
+            await anyio.lowlevel.checkpoint()
+            events.add("cleaned")
+
+    try:
+        await cancel_when(lambda: events, work, rule)
+        await until(lambda: "stopped" in events)
+    finally:
+        test_ended.set()
+    assert ("cleaned" in events) == ((rule, anyio_backend_name) == ("once", "asyncio"))
+
+
+@pytest.mark.slow
+async def test_anyio_rule_kills_a_subprocess(tmp_path):
+    program = f"import time; open('started', 'w').close(); time.sleep({HANG}); open('ended', 'w').close()"
+    await cancel_when(
+        (tmp_path / "started").exists, lambda: anyio.run_process([sys.executable, "-c", program], cwd=tmp_path), "anyio"
+    )
+    assert not (tmp_path / "ended").exists()
+
+
+async def test_node_passes_its_cancellation_keys_to_its_server(tmp_path):
+    own = {"name": "a", "listen": "127.0.0.1:0", "data": str(tmp_path)}
+    config = NodeConfig.load(environment={}, node=own, server={"cancellation": "anyio", "cleanup_timeout": "3s"})
+    async with OrbitNode(config) as node:
+        assert (node.server.settings.cancellation, node.server.settings.cleanup_timeout) == ("anyio", 3)
