@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
+from orbit_net._base.aio.closing import waiting_thread
 from orbit_net._rpc.sync.loops import server_loop
 from orbit_net._rpc.sync.operation import Operation
 from orbit_net.errors import ConfigurationError
@@ -50,6 +51,7 @@ class _Stopped(threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
         if self._thread is None or self._native._own_call() is None:
             return super().wait(timeout)
+        waiting_thread.set(threading.get_ident())
         return self._thread.run(_wait_in_handler, self._native, timeout)
 
 

@@ -9,7 +9,6 @@ import pytest
 
 from orbit_net import grpcio as grpc
 from orbit_net import sync
-from orbit_net._base.aio import closing
 from orbit_net.grpcio import aio
 from orbit_net.grpcio.aio import _call
 from support.blocking import BlockingEchoStub
@@ -186,8 +185,7 @@ async def test_write_to_a_peer_that_does_not_read_waits_and_can_be_cancelled(int
 
 
 @pytest.mark.parametrize("where", ["interceptor", "iterator"])
-async def test_graceful_close_of_an_aio_channel_does_not_wait_for_the_call_that_makes_it(where, monkeypatch):
-    monkeypatch.setattr(closing, "_DESCENDANT_WAIT", 0.02)
+async def test_graceful_close_of_an_aio_channel_does_not_wait_for_the_call_that_makes_it(where):
 
     class Closing(Passing):
         async def intercept(self, continuation, details, request):

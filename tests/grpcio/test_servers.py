@@ -12,7 +12,6 @@ import anyio
 import pytest
 
 from orbit_net import grpcio as grpc
-from orbit_net._base.aio import closing
 from orbit_net.client import Channel, TlsConfig
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.grpcio import _context
@@ -432,8 +431,7 @@ async def test_grpcio_servicers_run_on_a_native_server_with_its_interceptors(aio
 
 @both_servers
 @pytest.mark.parametrize("wait", ["stop", "wait_for_termination"])
-async def test_handler_that_stops_its_server_gracefully_responds(aio, wait, monkeypatch):
-    monkeypatch.setattr(closing, "_DESCENDANT_WAIT", 0.02)
+async def test_handler_that_stops_its_server_gracefully_responds(aio, wait):
 
     def blocking(request, context):
         stopped = server.stop(600)

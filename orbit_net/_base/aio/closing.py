@@ -4,14 +4,14 @@ A close waits for the resource's work: its tasks, calls and actor turns. Code th
 Shutdown method, would wait for itself. So the close runs in a task of its own, and such a caller stops waiting for it.
 
 Context variables tell which work a task descends from, but not whether that work awaits the task: ``asyncio.gather``
-and a forgotten ``asyncio.create_task`` look alike. A descendant therefore waits briefly. If the work has ended by then,
-it did not depend on the descendant, which then waits for the whole close like any other task.
+and a forgotten ``asyncio.create_task`` look alike. So only the task that does the work is exempt. A descendant
+waits like any other task, and a grace period ends the cycle if there is one.
 """
 
 from __future__ import annotations
 
 import logging
-from contextvars import Context
+from contextvars import Context, ContextVar
 from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 import anyio
@@ -23,8 +23,10 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.containment")
 
-_DESCENDANT_WAIT: Final = 0.5
-"""Seconds after which work that has not ended is assumed to await its descendant."""
+working_task: Final[ContextVar[int | None]] = ContextVar("orbit_net_working_task", default=None)
+"""The ID of the task that does the work, for work that runs in no task of a ``TaskOwner``."""
+waiting_thread: Final[ContextVar[int | None]] = ContextVar("orbit_net_waiting_thread", default=None)
+"""The ID of the thread that waits for a close through a blocking API."""
 
 
 class Caller(NamedTuple):
@@ -34,11 +36,14 @@ class Caller(NamedTuple):
         is_running: Returns whether the work is still in progress.
         is_direct: Whether the current task is the one that does the work, and not a descendant.
         wait_for_others: Waits until the close depends on nothing but such callers.
+        grace: Seconds after that until a descendant stops waiting for work that still runs. The default suits work
+            that the close cancels. Infinite if the close has a grace period of its own.
     """
 
     is_running: Callable[[], bool]
     is_direct: bool
     wait_for_others: Callable[[], Awaitable[object]] | None = None
+    grace: float = 10.0
 
 
 async def wait_for_close(wait: Callable[[], Awaitable[object]], caller: Caller | None) -> None:
@@ -48,10 +53,15 @@ async def wait_for_close(wait: Callable[[], Awaitable[object]], caller: Caller |
             await caller.wait_for_others()
         if caller.is_direct:
             return
-        with anyio.move_on_after(_DESCENDANT_WAIT):
+        with anyio.move_on_after(caller.grace):
             await wait()
             return
         if caller.is_running():
+            _log.warning(
+                "stopped waiting for a close or drain after %g s: the handler or actor that started the waiting task "
+                "is still running, and may be waiting for it; await the close directly instead",
+                caller.grace,
+            )
             return
     await wait()
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import anyio
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
+from orbit_net._base.aio.closing import working_task
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecycle
@@ -457,6 +458,7 @@ class Activation:
     async def _run_reentrant(self, turn: Turn) -> None:
         result: InvocationResult | Failure = INTERRUPTED
         report, limit = _report(turn), self._settings.max_turn
+        working_task.set(anyio.get_current_task().id)
         try:
             if not turn.reply_to.wanted:
                 dropped(turn.reply_to)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.closing import Caller, run_close
+from orbit_net._base.aio.closing import Caller, run_close, working_task
 from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
 from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.observe.topics import observed
@@ -213,13 +213,14 @@ class ActorServer(Openable):
         """Cancel all actors immediately, and fail the invocations that have not started."""
         await run_close(self._aclose, self._caller() or self._tasks.caller())
 
-    def _caller(self) -> Caller | None:
+    def _caller(self, grace: float = 30.0) -> Caller | None:
         """Return the running method or hook of a local actor that the current task works for, if there is one."""
         turn = calling.get()
         if turn is None or turn.over or turn.reference not in self._activations:
             return None
         task = self._tasks.caller()
-        return Caller(lambda: not turn.over, task is not None and task.is_direct)
+        is_direct = (task is not None and task.is_direct) or working_task.get() == anyio.get_current_task().id
+        return Caller(lambda: not turn.over, is_direct, grace=grace)
 
     async def _aclose(self) -> None:
         try:

@@ -315,9 +315,9 @@ class OrbitNode(Openable):
         raft_task = None if self.raft is None else self.raft._tasks.caller()  # noqa: SLF001 - runs event handlers
         await run_close(self._aclose, self._caller() or raft_task or self._tasks.caller())
 
-    def _caller(self) -> Caller | None:
+    def _caller(self, grace: float = 10.0) -> Caller | None:
         """Return the actor's turn or the call that the current task works for, if this node runs it."""
-        return self.actors._caller() or self.server._caller()  # noqa: SLF001 - not public
+        return self.actors.actors._caller(grace) or self.server._caller()  # noqa: SLF001 - not public
 
     async def _aclose(self) -> None:
         # Actors close first: they release their entries in the directory, which may be on this server.
@@ -404,7 +404,7 @@ class OrbitNode(Openable):
         """
         self._check()
         self.leave()
-        await wait_for_close(partial(self._readiness.wait_stage, Stage.GONE), self._caller())
+        await wait_for_close(partial(self._readiness.wait_stage, Stage.GONE), self._caller(float("inf")))
 
     def _check(self) -> None:
         if not self._tasks.opened:

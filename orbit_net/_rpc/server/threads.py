@@ -54,7 +54,19 @@ class HandlerThread:
     handler's task abandons it, and its operations raise :class:`grpclib.GRPCError` from then on.
     """
 
-    __slots__ = ("_backend", "_job", "_method", "_open", "_over", "_queue", "_waiting", "_wakeup", "deadline", "ended")
+    __slots__ = (
+        "_backend",
+        "_job",
+        "_method",
+        "_open",
+        "_over",
+        "_queue",
+        "_waiting",
+        "_wakeup",
+        "deadline",
+        "ended",
+        "ident",
+    )
 
     def __init__(self, call: ServerStream[Any, Any]) -> None:
         self._method = call.method
@@ -67,6 +79,7 @@ class HandlerThread:
         self._over: threading.Event | None = None
         self.deadline = call.deadline
         self.ended = False
+        self.ident = 0
         call._thread = self  # noqa: SLF001 - for its blocking methods
 
     # --- called on the event loop ---
@@ -148,6 +161,7 @@ class HandlerThread:
         function, self._job = self._job, None
         if function is None:
             return
+        self.ident = threading.get_ident()
         # The copied context describes the event loop, which does not run here and has a clock of its own.
         sniffio = sys.modules.get("sniffio")
         if sniffio is not None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net import errors
-from orbit_net._base.aio.backend import asyncio_module
+from orbit_net._base.aio.backend import asyncio_module, current_backend
 from orbit_net._base.aio.tasks import Signal
 from orbit_net.grpcio._common import describe
 from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
@@ -40,8 +40,8 @@ _INTERRUPTED: Final = Ending(StatusCode.UNAVAILABLE, "the call's task was cancel
 _LINGER: Final = 10.0
 """Seconds that the server gets, after the last request, for a bidirectional call that was dropped unread."""
 
-own_call: Final[ContextVar[object]] = ContextVar("orbit_net_grpcio_call", default=None)
-"""The call whose interceptors or request iterator the current task runs."""
+own_call: Final[ContextVar[tuple[object, int]]] = ContextVar("orbit_net_grpcio_call", default=(None, 0))
+"""The call whose interceptors or request iterator the current task descends from, and the ID of their task."""
 
 
 class AioExchange(Exchange):
@@ -170,7 +170,7 @@ class AioExchange(Exchange):
 
     async def serialized(self, requests: RequestIterableType) -> AsyncIterator[Payload]:
         """Yield the serialized requests. An exception from the iterator cancels the call."""
-        own_call.set(self)
+        own_call.set((self, id(current_backend().current_task())))
         try:
             async for request in requests if isinstance(requests, AsyncIterable) else _Asynchronous(requests):
                 payload = self.method._serialize(request)

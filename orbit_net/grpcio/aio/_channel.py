@@ -340,8 +340,13 @@ class Channel(base.Channel, CallMaker):
         if self._runs_elsewhere():  # that loop may be blocked until this returns
             self._call_soon(partial(Background, partial(self.close, grace)))
             return
-        call = own_call.get()
-        caller = Caller(lambda: call in self._calls, is_direct=False) if grace and call in self._calls else None
+        call, task = own_call.get()
+        is_direct = task == id(current_backend().current_task())
+        caller = (
+            Caller(lambda: call in self._calls, is_direct, grace=float("inf"))
+            if grace and call in self._calls
+            else None
+        )
         await run_close(partial(self._close, grace), caller)
 
     async def _close(self, grace: float | None) -> None:

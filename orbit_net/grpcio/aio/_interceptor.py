@@ -8,7 +8,7 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from orbit_net._base.aio.backend import asyncio_module, is_loop_shutdown
+from orbit_net._base.aio.backend import asyncio_module, current_backend, is_loop_shutdown
 from orbit_net._base.aio.tasks import Signal
 from orbit_net.grpcio import _interfaces
 from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
@@ -143,7 +143,7 @@ class _Chain:
         self.task = Background(partial(self._run, details, request))
 
     async def _run(self, details: ClientCallDetails, request: Any) -> None:
-        own_call.set(self)
+        own_call.set((self, id(current_backend().current_task())))
         try:
             if self.error is None:
                 self._settle(await self._proceed(0, details, request), None)

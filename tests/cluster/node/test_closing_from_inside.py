@@ -6,7 +6,6 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net._base.aio import closing
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net.client import Channel, Stub
@@ -24,11 +23,6 @@ from support.timeouts import HANG
 pytestmark = pytest.mark.anyio
 
 PATH = "/test.Admin/Shutdown"
-
-
-@pytest.fixture(autouse=True)
-def brief_wait(monkeypatch):
-    monkeypatch.setattr(closing, "_DESCENDANT_WAIT", 0.02)
 
 
 class Plan:
@@ -80,7 +74,9 @@ async def test_actor_can_close_its_actor_node(method):
         await until(lambda: node.status is NodeStatus.STOPPED and not node.actors.active and not node._tasks._tasks)
 
 
-async def test_task_that_outlives_its_turn_waits_for_the_whole_drain():
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize("seconds", [0, 3])
+async def test_task_that_outlives_its_turn_waits_for_the_whole_drain(seconds):
     seen, spawned = [], []
 
     async def drain():
@@ -89,6 +85,7 @@ async def test_task_that_outlives_its_turn_waits_for_the_whole_drain():
 
     async def spawn():
         spawned.append(current_backend().spawn(drain))
+        await anyio.sleep(seconds)
 
     async with cluster("a", actor=Admin) as ([node], _):
         Plan.action = spawn

@@ -8,7 +8,6 @@ import anyio
 import pytest
 
 from orbit_net import sync
-from orbit_net._base.aio import closing
 from orbit_net._base.aio.backend import current_backend
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
@@ -18,6 +17,7 @@ from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.blocking import BlockingEchoStub
 from support.echo import Echo, EchoStub, RawCodec, running
+from support.memory import in_memory
 from support.settle import turns, until
 from support.timeouts import HANG
 from support.web import web_client
@@ -25,11 +25,6 @@ from support.web import web_client
 pytestmark = pytest.mark.anyio
 
 FOREVER = 10 * HANG
-
-
-@pytest.fixture(autouse=True)
-def brief_wait(monkeypatch):
-    monkeypatch.setattr(closing, "_DESCENDANT_WAIT", 0.02)
 
 
 class Admin(Echo):
@@ -81,6 +76,7 @@ async def outcome(call, into):
         into.append(error.status)
 
 
+@pytest.mark.parametrize("how", [directly, shielded])
 async def test_drain_in_a_handler_waits_for_other_calls_and_then_responds(how):
     admin, replies = Admin(lambda: how(lambda: server.drain(FOREVER))), []
     with anyio.fail_after(HANG):
@@ -109,10 +105,9 @@ async def test_close_in_a_handler_ends_its_call_and_the_server(how, method):
             await server.wait_closed()
 
     replies = []
-    with anyio.fail_after(HANG):
-        async with running(Admin(lambda: how(close))) as (server, _, stub):
-            await outcome(lambda: stub.unary(b"stop"), replies)
-            await server.wait_closed()
+    async with virtual_time(), in_memory(Admin(lambda: how(close)), hang=100) as (server, _, stub):
+        await outcome(lambda: stub.unary(b"stop"), replies)
+        await server.wait_closed()
     assert replies == [Status.UNAVAILABLE]
     assert not server._tasks._tasks
 
@@ -159,8 +154,7 @@ async def test_handlers_that_drain_and_close_do_not_wait_for_each_other():
 
 @pytest.mark.parametrize("method", ["drain", "aclose"])
 @pytest.mark.parametrize("delay", [0, 5])
-async def test_task_that_outlives_its_handler_waits_for_the_whole_close(method, delay, monkeypatch):
-    monkeypatch.setattr(closing, "_DESCENDANT_WAIT", FOREVER)
+async def test_task_that_outlives_its_handler_waits_for_the_whole_close(method, delay):
     seen, spawned = [], []
 
     async def close():
@@ -177,6 +171,35 @@ async def test_task_that_outlives_its_handler_waits_for_the_whole_close(method, 
         await until(lambda: seen)
     assert seen == [(True, (), 0)]
     assert method == "aclose" or replies == [b"stop"]
+
+
+@pytest.mark.parametrize(("seconds", "reply"), [(2, b"stop"), (50, b"stop"), (61, Status.UNAVAILABLE)])
+async def test_drain_in_a_background_task_waits_for_the_handler_that_started_it(seconds, reply):
+    events, spawned, replies = [], [], []
+
+    async def shut_down():
+        await server.drain(60)
+        events.append("drained")
+
+    async def stop():
+        spawned.append(current_backend().spawn(shut_down))
+        try:
+            await anyio.sleep(seconds)
+        finally:
+            events.append("handler ended")
+
+    async with virtual_time(), in_memory(Admin(stop), hang=100) as (server, _, stub):
+        await outcome(lambda: stub.unary(b"stop"), replies)
+        await until(lambda: len(events) == 2)
+    assert (events, replies) == (["handler ended", "drained"], [reply])
+
+
+async def test_grace_period_ends_a_handler_that_awaits_the_drain_in_another_task(how):
+    admin, replies = Admin(lambda: how(lambda: server.drain(5))), []
+    async with virtual_time(), in_memory(admin, hang=100) as (server, _, stub):
+        await outcome(lambda: stub.unary(b"stop", timeout=8), replies)
+        await server.wait_closed()
+    assert replies == [b"stop" if how in (directly, shielded) else Status.UNAVAILABLE]
 
 
 async def test_interceptor_can_drain_its_server():
