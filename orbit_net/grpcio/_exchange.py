@@ -236,7 +236,7 @@ class Exchange:
             self._options["timeout"] = self.deadline - monotonic()
         method = self.method
         self.stream = stream = channel.request(method._path, method._cardinality, Payload, Payload, **self._options)
-        stream._owned = True
+        stream._call.owned = True
         return stream
 
     async def run(self, interrupted: Ending = CANCELLED) -> None:

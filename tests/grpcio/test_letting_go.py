@@ -9,11 +9,12 @@ import pytest
 
 from orbit_net import grpcio as grpc
 from orbit_net import sync
+from orbit_net._rpc.client.lifecycle import DiscardLimit
 from orbit_net.grpcio import aio
 from orbit_net.grpcio.aio import _call
 from support.blocking import BlockingEchoStub
 from support.echo import Echo, RawCodec, running
-from support.settle import assert_no_leaks, until
+from support.settle import assert_no_leaks, turns, until
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
@@ -83,11 +84,6 @@ async def connected(interceptor=None):
 intercepted = pytest.mark.parametrize("interceptor", [None, Passing, Wrapping])
 
 
-async def one_then_silence():
-    yield b"a"
-    await anyio.sleep_forever()
-
-
 @intercepted
 @pytest.mark.parametrize("how", ["cancel", "drop", "drop in a thread"])
 @pytest.mark.parametrize("kind", ["unary_stream", "stream_unary", "stream_stream"])
@@ -104,15 +100,15 @@ async def test_unfinished_aio_call_ends_when_it_is_let_go(interceptor, kind, how
     assert not service.finished
 
 
-@intercepted
-@pytest.mark.parametrize("requests", ["one", "iterator", "half-closed"])
+@pytest.mark.parametrize(
+    ("interceptor", "requests"), [(None, "one"), (Passing, "one"), (Wrapping, "one"), (None, "half-closed")]
+)
 async def test_leaving_an_aio_iteration_ends_the_call(interceptor, requests):
     async with connected(interceptor) as (service, channel):
         if requests == "one":
             call = channel.unary_stream(COUNT)(b"a")
         else:
-            call = channel.stream_stream(CHAT)(one_then_silence() if requests == "iterator" else None)
-        if requests == "half-closed":
+            call = channel.stream_stream(CHAT)()
             await call.done_writing()
         async for _ in call:
             break
@@ -156,13 +152,53 @@ async def test_dropped_aio_unary_call_is_processed(interceptor):
 
 
 @intercepted
-async def test_dropped_unread_aio_call_is_cancelled_if_the_server_does_not_end_it(interceptor, monkeypatch):
-    monkeypatch.setattr(_call, "_LINGER", 0.02)
+async def test_aio_call_that_is_dropped_after_a_read_continues_with_its_iterator(interceptor, monkeypatch):
+    monkeypatch.setattr(_call, "MAX_SILENCE", 0)
+
+    async def requests():
+        yield b"a"
+        await service.gate.wait()
+        yield b"b"
+
     async with connected(interceptor) as (service, channel):
-        call = channel.stream_stream(CHAT)([b"a"])
+        await channel.stream_stream(CHAT)(requests()).read()
+        await turns(20)
+        service.gate.set()
+    assert service.requests == [b"a", b"b"]
+
+
+@intercepted
+@pytest.mark.parametrize("has_deadline", [False, True])
+async def test_aio_upload_that_is_dropped_unfinished_gets_a_limited_time(
+    interceptor, has_deadline, monkeypatch, caplog
+):
+    monkeypatch.setattr(_call, "MAX_SILENCE", 0)
+    async with connected(interceptor) as (service, channel):
+        call = channel.stream_unary(SUM)(timeout=10 * HANG if has_deadline else None)
+        await call.write(b"a")
         await until(lambda: service.started)
         del call
-    assert not service.finished
+        if has_deadline:
+            await turns(20)
+            service.gate.set()
+            await until(lambda: service.finished)
+            await channel.close()
+    assert ("without done_writing()" in caplog.text) is not has_deadline
+
+
+@intercepted
+async def test_dropped_aio_call_with_an_endless_response_is_cancelled(interceptor, monkeypatch):
+    async def chat(self, stream):
+        self.started += 1
+        while True:
+            await stream.send_message(bytes(100_000))
+
+    monkeypatch.setattr(Endless, "chat", chat)
+    monkeypatch.setattr(_call, "DiscardLimit", lambda now: DiscardLimit(now - 10))
+    async with connected(interceptor) as (service, channel):
+        channel.stream_stream(CHAT)([b"a"])
+        await until(lambda: service.started)
+        await until(lambda: not channel._calls)
 
 
 @intercepted

@@ -5,7 +5,7 @@ import re
 import anyio
 import pytest
 
-from orbit_net._rpc.client import call as client_call
+from orbit_net._rpc.client import lifecycle
 from orbit_net._rpc.server import runner
 from orbit_net._rpc.server.responder import Responder
 from orbit_net.client import ClientStream
@@ -20,15 +20,20 @@ async def test_random_programs_end_without_leaks_or_lost_messages(first, caplog)
     for seed in range(first, first + 10):
         await run_programs(f"{SEED} {seed}")
     logged = [record.getMessage() for record in caplog.records if record.levelname in ("WARNING", "ERROR")]
-    assert [line for line in logged if "waiting for a free stream" not in line] == []
+    assert [line for line in logged if not re.search("waiting for a free stream|within 30 s of leaving", line)] == []
 
 
 def exit_waits_for_an_endless_response(patch):
-    patch.setattr(client_call, "_BREAK_GRACE", None)
+    patch.setattr(lifecycle, "_AFTER_BREAK", lifecycle._WAIT)
+
+
+def exit_after_the_last_reply_waits_briefly(patch):
+    for name in ("_AFTER_BREAK", "_AFTER_RECEIVE"):
+        patch.setattr(lifecycle, name, lifecycle.ExitRule(2.0))
 
 
 def dropped_call_is_kept(patch):
-    patch.setattr(ClientStream, "_hand_over", lambda *_: None)
+    patch.setattr(lifecycle.Finalizer, "hand_over", lambda *_: None)
 
 
 def streams_share_a_send_queue(patch):
@@ -62,6 +67,7 @@ def cleanup_is_cancelled_again(patch):
     ("inject", "symptom"),
     [
         (exit_waits_for_an_endless_response, "TimeoutError"),
+        (exit_after_the_last_reply_waits_briefly, "missed the status"),
         (dropped_call_is_kept, "streams|buffers|TimeoutError"),
         (streams_share_a_send_queue, "DEADLINE_EXCEEDED"),
         (send_queues_before_it_waits, "other messages arrived"),

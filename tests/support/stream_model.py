@@ -24,6 +24,8 @@ from support.settle import leaks
 SIZES = [8, 8, 1_000, 40_000, 70_000, 300_000]
 CLIENT_ENDINGS = ["read all", "exit", "break", "aclose", "drop", "collect in a thread", "raise", "cancel"]
 SERVER_ENDINGS = ["read all", "return", "raise", "feed", "wait"]
+LAST = b"the last"
+"""The reply after which a server that commits sends no other."""
 LONG = 1_000
 """Virtual seconds that no program needs."""
 
@@ -87,6 +89,10 @@ class Plan:
     timeout: float | None
     started: bool = False
     cleaned: bool = False
+    reported: Status | None = None
+    """What the exit after the last reply raised, or OK."""
+    concluded: Status | None = None
+    """How the handler ended after its commit."""
 
     @classmethod
     def draw(cls, random):
@@ -97,13 +103,20 @@ class Plan:
         kinds = ["send", "send", "send", "receive", "receive", "pause"]
         client = Side(steps(kinds), random.choice(CLIENT_ENDINGS))
         server = Side(steps([*kinds, "offer"]), random.choice(SERVER_ENDINGS))
+        if random.random() < 0.2:
+            client.ending = random.choice(["break at the last", "receive the last"])
+            server.ending = random.choice(["commit", "fail to commit"])
+            return cls(client, server, True, random.choice([None, None, 500]))
         half_closes = client.ending == "read all" or random.random() < 0.6
         # Only a deadline ends a client that wants the status from a server that never sends one.
         stuck = server.ending in ("feed", "wait") and half_closes and client.ending in ("read all", "exit")
+        stuck |= server.ending == "wait" and half_closes and client.ending in ("drop", "collect in a thread")
         timeout = random.choice([0.5, 5]) if stuck or random.random() < 0.1 else None
         return cls(client, server, half_closes, timeout)
 
-    def check(self):
+    def check(self, disturbed):
+        if self.client.ending.endswith("the last") and (self.reported is Status.OK or not disturbed):
+            assert self.reported is self.concluded is not None, "the exit missed the status"
         assert self.cleaned == self.started, "a handler's cleanup did not finish"
         for sender, receiver in ((self.client, self.server), (self.server, self.client)):
             expected = sender.sent if receiver.saw_the_end else sender.sent[: len(receiver.received)]
@@ -130,6 +143,14 @@ class Scripted(Echo):
                 await side.read_all(stream)
             elif side.ending == "raise":
                 raise GRPCError(Status.ABORTED)
+            elif side.ending.endswith("commit"):
+                await side.read_all(stream)
+                await stream.send_message(LAST)
+                side.sent.append(LAST)
+                await anyio.sleep(5)
+                plan.concluded = Status.OK if side.ending == "commit" else Status.ABORTED
+                if plan.concluded is not Status.OK:
+                    raise GRPCError(plan.concluded)
             while side.ending == "feed":
                 await side.send(stream, 20_000)
                 await anyio.sleep(0.05)
@@ -154,6 +175,17 @@ async def run_client(stub, number, plan):
     def call():
         return stub.chat(metadata={"plan": str(number)}, timeout=plan.timeout)
 
+    if side.ending.endswith("the last"):
+        try:
+            async with call() as stream:
+                await talk(stream)
+                receive = aiter(stream).__anext__ if side.ending.startswith("break") else stream.recv_message
+                while LAST not in side.received:
+                    side.note(await receive())
+            plan.reported = Status.OK
+        except RpcError as error:
+            plan.reported = error.status
+        return
     with suppress(RpcError, Failed), anyio.CancelScope() as scope:
         if side.ending in ("drop", "collect in a thread", "aclose"):
             holder = [call()]
@@ -233,7 +265,7 @@ async def run_programs(seed):
                     await server.aclose()
                 elif event == "close the channel":
                     await channel.aclose()
-        # A dropped call gets 10 s. A stream that nothing ends would be reset as stalled after 60 s.
+        # A dropped feed gets at least 10 s.
         for collects in (False, True):
             await anyio.sleep(12)
             if not (found := leaks(server) + leaks(channel) + ["replay buffers"] * bool(channel.retries.budget.used)):
@@ -242,4 +274,4 @@ async def run_programs(seed):
             gc.collect()  # for interpreters without reference counts, and cycles that were in an older generation
     assert not WRONG_THREADS
     for plan in plans:
-        plan.check()
+        plan.check(disturbed=event not in (None, "paused readers"))

@@ -6,24 +6,19 @@ operations, so a call may be entered inside an async generator (PEP 789).
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
 from multidict import MultiDict
 
-from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.on_drop import OnDrop
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.interceptors import Interception
-from orbit_net._rpc.client.lifecycle import DELIVERED
+from orbit_net._rpc.client.lifecycle import DELIVERED, Finalizer
 from orbit_net._rpc.client.request_sender import RequestSender
 from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of, with_http_head
 from orbit_net._rpc.client.stream import headers_of
@@ -40,13 +35,11 @@ from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, RpcErr
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterable, Callable, Coroutine, Iterable, Sequence
-    from contextvars import Context
+    from collections.abc import AsyncIterable, Callable, Iterable, Sequence
     from types import TracebackType
 
     from grpclib.const import Cardinality
 
-    from orbit_net._base.aio.backend import EventLoop
     from orbit_net._rpc.client.call_context import CallContext
     from orbit_net._rpc.client.config.method_table import Method
     from orbit_net._rpc.client.grpclib_events import GrpclibEvents
@@ -64,16 +57,6 @@ Reply = TypeVar("Reply")
 
 _OK: Final = Status.OK  # hot path: on Python 3.11, looking a member up on its enum costs more than a function call
 
-_log = logging.getLogger("orbit_net.client")
-
-_exit_log: Final = LogRateLimiter(OUTAGE)
-
-_BREAK_GRACE: Final = 0.1
-"""Seconds that the exit of a block waits for the status, after ``async for`` was left early."""
-_EXIT_GRACE: Final = 2.0
-"""The same after ``recv_message()``. Such a program often counts its responses, and the handler is about to end."""
-_DROP_GRACE: Final = 10.0
-"""Seconds that the server gets to process the complete request of a call that was dropped unread."""
 _DROPPED: Final = Failure(Status.CANCELLED, "the call was garbage-collected before it ended", urgent=True)
 _EXTRA_REPLY: Final = Failure(Status.UNIMPLEMENTED, "a unary response came with more than one message")
 
@@ -86,8 +69,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     every operation raises :class:`~orbit_net.errors.RpcError`. A normal exit from the block waits for the final status,
     and raises unless it is OK. Exiting with an exception, before the request has ended, or in the middle of a
     server-streaming response cancels the call (RST_STREAM). A bidirectional call that was read after its request had
-    ended is cancelled unless its status arrives within 2 s, or within 0.1 s after a ``break``. Dropping the last
-    reference is like an exit in the background, which waits for at most 10 s.
+    ended is cancelled shortly after a further, unread reply, or after 30 s of silence if it has no deadline. Dropping
+    the last reference is like an exit in the background.
 
     One task may receive while others send. Cancelling an operation leaves the call usable, except while the channel's
     interceptors are running: that ends the call.
@@ -106,10 +89,6 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     _interception: Interception | None = None
     _unhooked: tuple[bytes, int] | None = None  # a response whose hooks were cancelled, and the count before it
     _senders: Senders | None = None
-    _received_before_end = 0
-    _iterating = False  # ``async for`` has started, and the request has not ended since
-    _owned = False  # a block or an adapter will close it
-    _home: tuple[EventLoop, Context] | None = None  # set while it is closed when dropped
 
     def __init__(
         self,
@@ -252,7 +231,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             await self.start_request()
         elif self._interception is None:
             # Hooks refer to the interceptors' view of the call, which must not keep a dropped call alive.
-            view = self._close_when_dropped() if self._server_streaming or not self._owned else self
+            view = self._close_when_dropped() if self._server_streaming or not call.owned else self
             self._interception = Interception(view, call, self._context.timers, request)
             await self._interception.run(chain)
         else:
@@ -271,7 +250,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if self._hooks.sees_metadata:
             call.set_fields(await self._hooks.built_in.dispatch_request(self.method, call.fields, call.deadline))
         self._requested = True
-        if (self._server_streaming or not self._owned) and self._home is None:
+        if (self._server_streaming or not call.owned) and call.finalizer is None:
             self._close_when_dropped()
         call.start(more=more)
         if call.stream is None:
@@ -346,17 +325,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         has_room = stream.send(data, end=end)
         if end:
             if self._client_streaming:
-                self._note_end()
+                self._call.note_request_end()
         elif not has_room:
             self._senders = self._senders or Senders()
             self._senders.full = True
-
-    def _note_end(self) -> None:
-        self._received_before_end, self._iterating = self._received, False
-
-    def _note_read(self) -> None:
-        """Count a message that was fetched earlier as read now."""
-        self._received_before_end = -1
 
     async def _room(self) -> None:
         """In a sender's turn: wait until the stream's queue has room, or the attempt has ended."""
@@ -384,7 +356,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             call.observe(observed.calls, context)
         data = self._encode(message, compress=True)
         self._requested = True
-        if self._server_streaming or not self._owned:
+        if self._server_streaming or not call.owned:
             self._close_when_dropped()
         call.start(more=True)
         if call.stream is None:
@@ -440,7 +412,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if stream is None or stream.failure is not None or stream.ended:
             stream = await self._stream_to_send()
         self._call.replay.record_end()
-        self._note_end()
+        self._call.note_request_end()
         if stream is not None:
             stream.send_end()
 
@@ -545,12 +517,17 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
         Raises :class:`RpcError` for a status other than OK.
         """
+        await self._read_to_end(None)
+
+    async def _read_to_end(self, discard: Callable[[bytes], None] | None) -> None:
         self._unhooked = None
         while True:
             stream = await self._stream_to_receive()
             # Consuming the messages reopens the flow-control window, without which the trailers might never arrive.
-            while await stream.receive() is not None:
+            while (data := await stream.receive()) is not None:
                 self._received += 1
+                if discard is not None:
+                    discard(data)
             if stream.headers is not None:
                 self._commit()
             if not await self._call.retry(stream):
@@ -572,7 +549,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             stream.watch(waiter)
 
     def __aiter__(self) -> Self:
-        self._iterating = True
+        self._call.note_iteration()
         return self
 
     async def __anext__(self) -> Reply:
@@ -601,7 +578,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
     async def _decode(self, data: bytes, stream: AttemptStream) -> Reply:
         self._received += 1
-        if self._received > 1 and not self._server_streaming:
+        if self._server_streaming:
+            if self._client_streaming:
+                self._call.note_read()
+        elif self._received > 1:
             raise self._call.error(_EXTRA_REPLY)
         if type(data) is CompressedMessage:
             data = self._decompress(data, stream)
@@ -699,7 +679,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         return self._call.abort(error)
 
     async def __aenter__(self) -> Self:
-        self._owned = True
+        self._call.owned = True
         return self
 
     async def __aexit__(
@@ -714,44 +694,29 @@ class ClientStream(Hooked, Generic[Request, Reply]):
                 if stream is not None and done and call.failure is None and not self._hooks.sees_metadata:
                     self._deliver(stream)
                 else:
-                    await self._await_status()
+                    await self._leave()
         finally:
             self.close()
 
-    async def _await_status(self) -> None:
-        """Wait for the status if it is due. A response stream that is exited early is cancelled instead."""
-        stream = self._call.stream
-        if self._call.replay.ended and not self._server_streaming:
-            await self._recv_status()
-        elif self._call.replay.ended and self._client_streaming:
-            # Without a read since the end of the request, the application wants only the status. Otherwise it has
-            # stopped reading, either at the last message or in the middle of a response that may never end.
-            unread = self._received == self._received_before_end
-            grace = None if unread else _BREAK_GRACE if self._iterating else _EXIT_GRACE
-            with anyio.move_on_after(grace) as waiting:
-                try:
-                    await self._recv_status()
-                except LocalProtocolError as error:
-                    if self._call.failure is not None:  # raised by user code
-                        raise
-                    raise LocalProtocolError(
-                        f"the block of {self.method} was left while another task was receiving; "
-                        "wait for that task inside the block"
-                    ) from error
-            if waiting.cancelled_caught and not self._iterating:
-                _log.log(
-                    _exit_log.level(monotonic()),
-                    "cancelling %s: its status did not arrive within %g s of leaving the block; "
-                    "await recv_trailing_metadata() to wait for it, or aclose() to cancel it",
-                    self.method,
-                    grace,
-                )
-        elif stream is not None and not stream.inbox and (stream.ended or stream.failure is not None):
-            await self.recv_trailing_metadata()
+    async def _leave(self, *, unread: bool = False, dropped: bool = False) -> None:
+        """Wait for the status if it is due, and raise it. The arguments are those of ``Call.leave``."""
+        call = self._call
+        rule = call.exit_rule(self._client_streaming, self._server_streaming)
+        if rule is None or call.state >= DELIVERED:
+            return
+        try:
+            await call.leave(rule, self._recv_status, unread=unread or self._unhooked is not None, dropped=dropped)
+        except LocalProtocolError as error:
+            if call.failure is not None:  # raised by user code
+                raise
+            raise LocalProtocolError(
+                f"the block of {self.method} was left while another task was receiving; "
+                "wait for that task inside the block"
+            ) from error
 
-    async def _recv_status(self) -> None:
+    async def _recv_status(self, discard: Callable[[bytes], None] | None = None) -> None:
         """Wait for the trailers, and reject a unary response with more than one message."""
-        await self.recv_trailing_metadata()
+        await self._read_to_end(discard)
         if self._received > 1 and not self._server_streaming:
             raise self._call.error(_EXTRA_REPLY)
 
@@ -766,33 +731,19 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         """
         twin: ClientStream[Request, Reply] = object.__new__(ClientStream)
         twin.__dict__ = self.__dict__
-        self._home = current_backend(), copy_context()
-        self._on_drop = OnDrop(partial(twin._hand_over, twin._exit_unattended))
+        finalizer = self._call.finalizer = Finalizer(self._context)
+        self._on_drop = OnDrop(partial(finalizer.hand_over, twin._exit_unattended, twin.close))
         return twin
 
     def _close_soon(self) -> None:
         """Have the call's event loop close it. For finalizers, which may interrupt any code in any thread."""
-        self._hand_over(self.aclose)
-
-    def _hand_over(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        if (home := self._home) is not None:
-            loop, context = home
-            with suppress(RuntimeError):  # the loop has closed, and the connection with it
-                loop.call_soon(context.copy().run, self._start_closing, task)
-
-    def _start_closing(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        if self._home is not None:
-            try:
-                self._context.spawn(task)
-            except RuntimeError:  # the channel has closed
-                with suppress(RuntimeError):  # on asyncio, anyio has no clock outside a task
-                    self.close()
+        if (finalizer := self._call.finalizer) is not None:
+            finalizer.hand_over(self.aclose, self.close)
 
     async def _exit_unattended(self) -> None:
         try:
-            with anyio.move_on_after(_DROP_GRACE), suppress(Exception):  # there is no caller to raise it to
-                if self._received == self._received_before_end or not self._server_streaming:
-                    await self._await_status()
+            with suppress(Exception):  # there is no caller to raise it to
+                await self._leave(dropped=True)
         finally:
             stream = self._call.stream
             if stream is None or not (stream.ended or stream.failure):
@@ -801,8 +752,9 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
     def close(self) -> None:
         """Release the call immediately, cancelling it if it is still open. Does not wait. Idempotent."""
-        if self._home is not None:
-            self._home = None
+        call = self._call
+        if call.finalizer is not None:
+            call.finalizer = None
             if hasattr(self, "_on_drop"):
                 self._on_drop.disarm()
                 del self._on_drop
@@ -813,7 +765,6 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if self._interception is not None:
             self._interception.stop()
             self._interception = None
-        call = self._call
         recorder = call.recorder
         if recorder is not None and not recorder.observers:
             recorder = None

@@ -7,19 +7,27 @@
      └─ BACKOFF ◀──────────┘        any of these four ──▶ FAILED ─────┘
 
 :class:`~orbit_net.client.ClientStream` encodes and decodes messages on top of a :class:`Call`. It reads the call's
-fields, and changes them only through methods.
+fields, and changes them only through methods. :meth:`Call.exit_rule` decides what happens to a call that the
+application leaves before it has seen the status.
 """
 
 from __future__ import annotations
 
+import logging
+from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import replace
 from enum import IntEnum
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
 from h2.errors import ErrorCodes
 
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._rpc.client.response import CLOSED, outcome_of, refusal_of, with_http_head
 from orbit_net._rpc.client.retry.attempt_timeout import (
     DEADLINE_MESSAGE,
@@ -31,12 +39,13 @@ from orbit_net._rpc.client.retry.attempt_timeout import (
 from orbit_net._rpc.client.retry.budget import ReplayBuffer
 from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_pushback
 from orbit_net._rpc.client.transport import NO_SOURCE
+from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
     from orbit_net._base.observe.topics import CallAudience
     from orbit_net._rpc.client.call_context import CallContext
@@ -80,6 +89,33 @@ _ABORTED: Final = Failure(Status.CANCELLED, "the request iterator failed", urgen
 """Failure of a call that user code ended with an exception. That exception is raised instead of an RpcError."""
 
 
+_log: Final = logging.getLogger("orbit_net.client")
+_exit_log: Final = LogRateLimiter(OUTAGE)
+
+MAX_SILENCE: Final = 30.0
+"""Seconds that a call without a deadline gets for a status that may never come."""
+
+
+class ExitRule(NamedTuple):
+    """How long a call that the application has left waits for its status, before it is cancelled.
+
+    Attributes:
+        timeout: The seconds in all, unless the call has a deadline.
+        after_reply: The seconds after an unread reply, which shows that the application left in the middle.
+        warns: Whether the expiry of ``after_reply`` is logged. That of ``timeout`` always is.
+    """
+
+    timeout: float
+    after_reply: float = inf
+    warns: bool = False
+
+
+_WAIT: Final = ExitRule(inf)
+_WAIT_BOUNDED: Final = ExitRule(MAX_SILENCE)
+_AFTER_RECEIVE: Final = ExitRule(MAX_SILENCE, 2.0, warns=True)
+_AFTER_BREAK: Final = ExitRule(MAX_SILENCE, 0.1)
+
+
 class Call:
     """One RPC, with all its attempts (gRFC A6).
 
@@ -102,6 +138,14 @@ class Call:
     """Connections of concurrent attempts: always empty, since retries do not overlap."""
     pooled: PoolTransport | None = None
     """For a pooled call, which always has a watcher: replaces the channel's transport when the call starts."""
+    owned = False
+    """Whether a block or an adapter will close the call."""
+    finalizer: Finalizer | None = None
+    """Set while the call is closed when the application drops it."""
+    like_grpclib = False
+    """Whether an exit waits for the status however much of the response is unread."""
+    _bidi_rule = _WAIT  # until a reply is read after the end of the request
+    _reader_rule = _AFTER_RECEIVE  # from then on
     _stream_shortage: str | None = None  # why the previous attempt timed out without a stream
     _cause: BaseException | None = None
     _retry_state: RetryState | None = None
@@ -483,6 +527,78 @@ class Call:
             self.recorder.emit_retry(delay, status)
         return True
 
+    # --- leaving before the status ---------------------------------------------------------------
+
+    def note_request_end(self) -> None:
+        """Record the end of a streaming request. An application that reads nothing more wants only the status."""
+        self._bidi_rule, self._reader_rule = _WAIT, _AFTER_RECEIVE
+
+    def note_iteration(self) -> None:
+        """Record that the application iterates over the replies, so that an exit in the middle is a ``break``."""
+        self._reader_rule = _AFTER_BREAK
+
+    def note_read(self) -> None:
+        """Record that the application has read a reply."""
+        self._bidi_rule = self._reader_rule
+
+    def exit_rule(self, client_streaming: bool, server_streaming: bool) -> ExitRule | None:
+        """Return how to wait for the status if the application leaves now, or None to cancel the call."""
+        if self.replay.ended:
+            if not server_streaming:
+                return _WAIT
+            if self.like_grpclib:
+                return _WAIT if client_streaming else _WAIT_BOUNDED
+            if client_streaming:
+                return self._bidi_rule
+        stream = self.stream
+        has_status = stream is not None and not stream.inbox and (stream.ended or stream.failure is not None)
+        return _WAIT if has_status else None
+
+    async def leave(
+        self,
+        rule: ExitRule,
+        read_status: Callable[[Callable[[bytes], None] | None], Awaitable[None]],
+        *,
+        unread: bool,
+        dropped: bool,
+    ) -> None:
+        """Wait for the status as long as ``rule`` allows.
+
+        Args:
+            rule: The result of :meth:`exit_rule`.
+            read_status: Reads to the end, and passes each reply that it discards to its argument.
+            unread: Whether a reply has been taken from the stream, but not by the application.
+            dropped: Whether the application has dropped the call, so that nothing else would stop an endless response.
+        """
+        if rule is _WAIT and not dropped:
+            await read_status(None)
+            return
+        now = self._timers.now
+        limit, seconds = DiscardLimit(now()), rule.timeout
+        scope = anyio.CancelScope(deadline=now() + seconds if self.deadline is None else inf)
+
+        def discard(reply: bytes) -> None:
+            nonlocal seconds
+            if dropped and limit.is_exceeded_by(reply, now()):
+                seconds = 0
+                scope.cancel()
+            elif rule.after_reply < seconds:
+                seconds = rule.after_reply
+                scope.deadline = now() + seconds
+
+        with scope:
+            if unread:
+                discard(b"")
+            await read_status(discard)
+        if scope.cancelled_caught and (seconds == rule.timeout or (rule.warns and not dropped)):
+            _log.log(
+                logging.WARNING if seconds == rule.timeout else _exit_log.level(monotonic()),
+                "cancelling %s: its status did not arrive within %g s of leaving the call; "
+                "await recv_trailing_metadata() to wait for it, or aclose() to cancel it",
+                self._method.path,
+                seconds,
+            )
+
     # --- the end ---------------------------------------------------------------------------------
 
     def finish(self, failure: Failure, cause: BaseException | None = None) -> None:
@@ -564,6 +680,45 @@ class Call:
         else:
             self._source.withdraw(self)
         self._source, self.recorder = NO_SOURCE, None
+
+
+class DiscardLimit:
+    """Recognizes the endless response of a dropped call, whose request was complete at the time ``now``.
+
+    Time alone would also stop a server that works slowly, and size alone one that has a backlog of replies.
+    """
+
+    __slots__ = ("_left", "_start")
+
+    def __init__(self, now: float) -> None:
+        self._start = now + 10.0
+        self._left = 1_048_576
+
+    def is_exceeded_by(self, reply: bytes, now: float) -> bool:
+        """Count a discarded reply."""
+        self._left -= len(reply) + PREFIX_SIZE
+        return self._left < 0 and now > self._start
+
+
+class Finalizer:
+    """Hands the end of a dropped call to its event loop, since the collector may interrupt any code in any thread."""
+
+    __slots__ = ("_context", "_loop", "_spawn")
+
+    def __init__(self, context: CallContext) -> None:
+        self._loop, self._context, self._spawn = current_backend(), copy_context(), context.spawn
+
+    def hand_over(self, end: Callable[[], Coroutine[Any, Any, None]], close: Callable[[], None]) -> None:
+        """Run ``end()`` in a task of the channel, or ``close()`` if the channel has closed."""
+        with suppress(RuntimeError):  # the loop has closed, and the connection with it
+            self._loop.call_soon(self._context.copy().run, self._start, end, close)
+
+    def _start(self, end: Callable[[], Coroutine[Any, Any, None]], close: Callable[[], None]) -> None:
+        try:
+            self._spawn(end)
+        except RuntimeError:
+            with suppress(RuntimeError):  # on asyncio, anyio has no clock outside a task
+                close()
 
 
 @cache

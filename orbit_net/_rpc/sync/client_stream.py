@@ -49,7 +49,7 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
 
     def _receive(self) -> Reply | None:
         message = super()._receive()
-        self._call._note_read()  # noqa: SLF001
+        self._call._call.note_read()  # noqa: SLF001
         return message
 
     def __iter__(self) -> Self:
@@ -66,4 +66,7 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
             self.close()
 
     async def _leave(self) -> None:
-        await self._call.__aexit__(None, None, None)
+        try:
+            await self._call._leave(unread=bool(self._arrived))  # noqa: SLF001
+        finally:
+            self._call.close()

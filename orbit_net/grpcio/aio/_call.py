@@ -13,6 +13,7 @@ import anyio
 from orbit_net import errors
 from orbit_net._base.aio.backend import asyncio_module, current_backend
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._rpc.client.lifecycle import MAX_SILENCE, DiscardLimit
 from orbit_net.grpcio._common import describe
 from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
 from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Ending, Exchange
@@ -37,8 +38,6 @@ HALF_CLOSED: Final = "cannot write after done_writing()"
 _OK: Final = StatusCode.OK
 _INTERRUPTED: Final = Ending(StatusCode.UNAVAILABLE, "the call's task was cancelled, as when the event loop shuts down")
 """Not CANCELLED, whose ``CancelledError`` would silently end the task that reads the call."""
-_LINGER: Final = 10.0
-"""Seconds that the server gets, after the last request, for a bidirectional call that was dropped unread."""
 
 own_call: Final[ContextVar[tuple[object, int]]] = ContextVar("orbit_net_grpcio_call", default=(None, 0))
 """The call whose interceptors or request iterator the current task descends from, and the ID of their task."""
@@ -56,7 +55,6 @@ class AioExchange(Exchange):
     half_closed = False
     """Whether the application has supplied its last request."""
     _lingering: Background | None = None
-    _unread = False
     callbacks: list[Callable[[], object]] | None = None
     _signal: Signal | None = None
     _task: Background | None = None
@@ -113,27 +111,39 @@ class AioExchange(Exchange):
     def changed(self) -> None:
         if self._signal is not None:
             self._signal.set()
-        if self._unread:
-            self.responses.clear()
         if self.ending is not None:
             self.method._channel._forget(self)
             if self.callbacks is not None:
                 callbacks, self.callbacks = self.callbacks, None
                 run_callbacks(callbacks)
 
-    def linger(self) -> None:
-        """Discard the responses, let the requests be sent and processed, and then cancel a call that is still open."""
-        if self.ending is None and not self._unread:
-            self._unread = True
-            self.changed()
-            self.wakeup.set()
-            self._lingering = Background(self._linger)
+    def linger(self, *, complete: bool) -> None:
+        """Continue a dropped call, and discard its responses. ``complete`` means that its request ends by itself."""
+        if self.ending is None and self._lingering is None:
+            self._lingering = Background(partial(self._linger, complete))
 
-    async def _linger(self) -> None:
-        await self.wait(lambda: self.half_closed)
-        with anyio.move_on_after(_LINGER):
-            await self.wait()
+    async def _linger(self, complete: bool) -> None:
+        with anyio.move_on_after(None if complete or self.deadline is not None else MAX_SILENCE) as waiting:
+            await (self._discard_responses() if self._streaming else self.wait())
+        if waiting.cancelled_caught:
+            _log.warning(
+                "cancelling %s: it was dropped %g s ago without done_writing() or cancel()",
+                self.method._path,
+                MAX_SILENCE,
+            )
         self.abort()
+
+    async def _discard_responses(self) -> None:
+        limit = None
+        while self.ending is None:
+            await self.wait(self.readable)
+            if self.half_closed:
+                now = anyio.current_time()
+                limit = limit or DiscardLimit(now)
+                if any(limit.is_exceeded_by(response, now) for response in self.responses):
+                    return
+            self.responses.clear()
+            self.wakeup.set()
 
     def stop(self) -> None:
         self.release()
@@ -179,7 +189,6 @@ class AioExchange(Exchange):
                     return
                 yield payload
             self.half_closed = True
-            self.changed()
         except Exception:  # noqa: BLE001 - application code
             _log.exception("the request iterator of %s failed", self.method._path)
             self.abort()
@@ -202,24 +211,6 @@ class _Asynchronous:
             return next(self._requests)
         except StopIteration:
             raise StopAsyncIteration from None
-
-
-class Droppable:
-    """A streaming call that ends when its last reference is dropped.
-
-    The exception is a call that has all its requests, from an iterator or by ``done_writing()``, and was never read.
-    Its purpose is to deliver them, so it continues as a unary call does.
-    """
-
-    _was_read = False
-    _has_all_requests = False
-
-    def _when_dropped(self, *, delivers: bool) -> None:
-        """Hand the end of the call to its event loop. Runs in any thread, also in the middle of the loop's own code."""
-        raise NotImplementedError
-
-    def __del__(self) -> None:
-        self._when_dropped(delivers=self._has_all_requests and not self._was_read)
 
 
 class Call(base.Call):
@@ -340,11 +331,21 @@ class Responses(AsyncGenerator[Any, None]):
         return await super().athrow(typ, val, tb)  # it raises the exception
 
 
-class _StreamingCall(Call, Droppable):
-    def _when_dropped(self, *, delivers: bool) -> None:
+class _StreamingCall(Call):
+    """A call that is cancelled when its last reference is dropped, unless the server may be working on its requests."""
+
+    _was_read = False
+    _has_all_requests = False
+
+    def _has_handed_over_work(self) -> bool:
+        return False
+
+    def __del__(self) -> None:
+        # This runs in any thread, also in the middle of the loop's own code.
         exchange = self._exchange
-        if exchange.ending is None and (exchange._streaming or not delivers):
-            exchange.method._channel._call_soon(exchange.linger if delivers else exchange.abort)
+        if exchange.ending is None:
+            linger = partial(exchange.linger, complete=self._has_all_requests)
+            exchange.method._channel._call_soon(linger if self._has_handed_over_work() else exchange.abort)
 
 
 class _StreamResponse(_StreamingCall):
@@ -390,6 +391,12 @@ class _StreamRequest(_StreamingCall):
         if requests is not None:
             exchange.requests = exchange.serialized(requests)
         exchange.start()
+
+    def _has_handed_over_work(self) -> bool:
+        exchange = self._exchange
+        if self._has_all_requests:
+            return not (self._writable and self._was_read)
+        return not exchange._streaming and exchange.stream is not None and exchange.stream.sent > 0
 
     async def write(self, request: Any) -> None:
         if not self._writable:

@@ -17,7 +17,7 @@ from orbit_net.grpcio._types import StatusCode
 from orbit_net.grpcio.aio import _base_call as base
 from orbit_net.grpcio.aio._base_call import public
 from orbit_net.grpcio.aio._base_server import ServerInterceptor as ServerInterceptor
-from orbit_net.grpcio.aio._call import FINISHED, HALF_CLOSED, MIXED_STYLES, Call, Droppable, Responses, own_call
+from orbit_net.grpcio.aio._call import FINISHED, HALF_CLOSED, MIXED_STYLES, AioExchange, Call, Responses, own_call
 from orbit_net.grpcio.aio._call import StreamStreamCall as StreamStreamCall
 from orbit_net.grpcio.aio._call import StreamUnaryCall as StreamUnaryCall
 from orbit_net.grpcio.aio._call import UnaryStreamCall as UnaryStreamCall
@@ -132,7 +132,7 @@ class _Chain:
         self._invoke = invoke
         self._streams_responses = streams_responses
         self._started: list[Call] = []
-        self._lingers = False
+        self._linger: Callable[[AioExchange], None] | None = None
         self._changed = Signal()
         self.channel = channel
         self.call: Any = None
@@ -163,8 +163,8 @@ class _Chain:
             raise cancelled_error()
         call = self._invoke(details, request)
         self._started = [*(earlier for earlier in self._started if not earlier.done()), call]
-        if self._lingers:
-            call._exchange.linger()
+        if self._linger is not None:
+            self._linger(call._exchange)
         return call
 
     def _as_call(self, result: Any) -> Any:
@@ -244,11 +244,11 @@ class _Chain:
             started.cancel()
         self.cancel()
 
-    def linger(self) -> None:
+    def linger(self, *, complete: bool) -> None:
         """Let the calls that the interceptors start deliver their requests; see :meth:`AioExchange.linger`."""
-        self._lingers = True
+        self._linger = partial(AioExchange.linger, complete=complete)
         for started in self._started:
-            started._exchange.linger()
+            self._linger(started._exchange)
 
 
 class InterceptedCall(base.Call):
@@ -376,11 +376,17 @@ class _UnaryResponse(InterceptedCall):
         return (yield from call.__await__())
 
 
-class _StreamingCall(InterceptedCall, Droppable):
-    def _when_dropped(self, *, delivers: bool) -> None:
+class _StreamingCall(InterceptedCall):
+    """A call that is cancelled when its last reference is dropped, unless it has streamed requests to deliver."""
+
+    _has_all_requests = False
+    _was_written = False
+
+    def __del__(self) -> None:
         chain: _Chain | None = getattr(self, "_chain", None)  # unset if the constructor has raised
-        if chain is not None and (self._streams_responses or not delivers):
-            chain.channel._call_soon(chain.linger if delivers else chain.abandon)
+        if chain is not None:
+            linger = partial(chain.linger, complete=self._has_all_requests)
+            chain.channel._call_soon(linger if self._has_all_requests or self._was_written else chain.abandon)
 
 
 class _StreamResponse(_StreamingCall):
@@ -392,7 +398,6 @@ class _StreamResponse(_StreamingCall):
         return Responses(self, self.read)
 
     async def read(self) -> Any:
-        self._was_read = True
         if self._responses is None:
             self._responses = aiter(await self._chain.result())
         response = await anext(self._responses, EOF)
@@ -446,6 +451,7 @@ class _StreamRequest(_StreamingCall):
         while writes.pending:
             await writes.moved.wait()
             self._check_open()
+        self._was_written = True
         writes.pending.append(request)
         writes.moved.set()
 

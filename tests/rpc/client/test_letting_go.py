@@ -1,6 +1,7 @@
 """Leaving, closing or dropping a call cancels its handler and frees its stream."""
 
 import gc
+import re
 import sys
 import threading
 from contextlib import aclosing
@@ -11,10 +12,11 @@ from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError
 
 from orbit_net.errors import LocalProtocolError, RpcError
+from orbit_net.grpclib.client import Channel as GrpclibChannel
 from orbit_net.interceptors import CallLogging
 from orbit_net.server import ServerSettings
 from orbit_net.status import Status
-from support.echo import Echo
+from support.echo import Echo, EchoStub
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
 
@@ -32,7 +34,7 @@ class Feed(Echo):
         self.running += 1
         try:
             while True:
-                yield b"tick"
+                yield bytes(10_000)
                 await anyio.sleep(self.interval)
         finally:
             self.running -= 1
@@ -64,11 +66,13 @@ async def upload(call):
     await call.end()
 
 
-@pytest.mark.parametrize("interval", [0.01, float("inf")])
-@pytest.mark.parametrize(("breaks", "seconds"), [(True, 1), (False, 3)])
-async def test_leaving_an_endless_response_after_end_cancels_the_handler(interval, breaks, seconds):
+@pytest.mark.parametrize(
+    ("interval", "breaks", "seconds"),
+    [(0.01, True, 1), (0.01, False, 3), (5, True, 6), (float("inf"), True, 31), (float("inf"), False, 31)],
+)
+async def test_leaving_an_endless_response_after_end_cancels_the_handler(interval, breaks, seconds, caplog):
     feed = Feed(interval)
-    async with in_memory(feed) as (server, channel, stub):
+    async with in_memory(feed, hang=100) as (server, channel, stub):
         with anyio.fail_after(seconds):
             async with stub.chat() as call:
                 await call.send_message(b"", end=True)
@@ -80,6 +84,7 @@ async def test_leaving_an_endless_response_after_end_cancels_the_handler(interva
         assert call.status is Status.CANCELLED
         await assert_no_leaks(server, channel)
         assert feed.running == 0
+    assert bool(re.search(r"WARNING.*30 s.*aclose\(\)", caplog.text)) == (seconds > 30)
 
 
 @pytest.mark.parametrize("reads_first", [False, True])
@@ -96,11 +101,20 @@ async def test_exit_without_a_read_since_end_waits_for_the_status(reads_first):
     assert (raised.value.status, importer.committed[-3:]) == (Status.ABORTED, [b"a", b"b", b"c"])
 
 
-@pytest.mark.parametrize(("breaks", "seconds"), [(True, 0), (False, 1)])
-async def test_exit_after_the_last_response_raises_a_status_that_follows_soon(breaks, seconds):
-    async with in_memory(Importer(seconds)) as (_, _, stub):
+@pytest.mark.parametrize("breaks", [False, True])
+@pytest.mark.parametrize(
+    ("seconds", "timeout", "status"),
+    [
+        (0, None, Status.ABORTED),
+        (25, None, Status.ABORTED),
+        (80, 90, Status.ABORTED),
+        (80, 60, Status.DEADLINE_EXCEEDED),
+    ],
+)
+async def test_exit_after_the_last_response_raises_the_status(breaks, seconds, timeout, status):
+    async with in_memory(Importer(seconds), hang=1_000) as (_, _, stub):
         with pytest.raises(RpcError) as raised:
-            async with stub.chat() as call:
+            async with stub.chat(timeout=timeout) as call:
                 await upload(call)
                 if breaks:
                     async for row in call:
@@ -108,7 +122,34 @@ async def test_exit_after_the_last_response_raises_a_status_that_follows_soon(br
                             break
                 else:
                     assert [await call.recv_message() for _ in range(3)] == [b"a", b"b", b"c"]
-    assert raised.value.status is Status.ABORTED
+    assert raised.value.status is status
+
+
+@pytest.mark.parametrize("reads", [0, 1, 3])
+async def test_exit_with_the_grpclib_api_waits_however_much_is_unread(reads):
+    async with in_memory(Importer(seconds=100), hang=1_000) as (_, channel, _):
+        with pytest.raises(RpcError, match="ABORTED"):
+            async with EchoStub(GrpclibChannel.over(channel)).chat() as call:
+                await upload(call)
+                for _ in range(reads):
+                    await call.recv_message()
+
+
+@pytest.mark.parametrize(("seconds", "status"), [(20, Status.OK), (40, Status.CANCELLED)])
+async def test_exit_of_a_server_stream_with_the_grpclib_api_waits_up_to_30_seconds(seconds, status):
+    class Slow(Echo):
+        async def count(self, request):
+            for _ in range(seconds):
+                yield request
+                await anyio.sleep(1)
+
+    async with in_memory(Slow(), hang=100) as (_, channel, _):
+        async with GrpclibChannel.over(channel).request(
+            "/test.Echo/Count", Cardinality.UNARY_STREAM, bytes, bytes
+        ) as call:
+            await call.send_message(b"", end=True)
+            await call.recv_message()
+        assert call.status is status
 
 
 async def test_aclose_cancels_a_bidirectional_call():
@@ -177,7 +218,7 @@ OPENERS = [
 @pytest.mark.parametrize("interceptors", [[], [CallLogging()]])
 @pytest.mark.parametrize("open_call", OPENERS)
 async def test_dropped_call_is_released_without_the_cycle_collector(open_call, interceptors):
-    async with in_memory(Feed(), interceptors=interceptors) as (server, channel, stub):
+    async with in_memory(Feed(0.5), interceptors=interceptors) as (server, channel, stub):
         gc.disable()
         try:
             await open_call(stub)
@@ -199,7 +240,7 @@ async def test_call_dropped_in_another_thread_is_closed_on_its_loop(open_call):
         if sys.implementation.name != "cpython":
             gc.collect()
 
-    async with in_memory(Feed(), interceptors=[watch]) as (server, channel, stub):
+    async with in_memory(Feed(0.5), interceptors=[watch]) as (server, channel, stub):
         holder = [await open_call(stub)]
         thread = threading.Thread(target=drop)
         thread.start()
@@ -210,16 +251,16 @@ async def test_call_dropped_in_another_thread_is_closed_on_its_loop(open_call):
 
 
 async def test_complete_request_of_a_dropped_call_is_processed():
-    importer = Importer(seconds=1)
-    async with in_memory(importer) as (server, channel, stub):
+    importer = Importer(seconds=100)
+    async with in_memory(importer, hang=1_000) as (server, channel, stub):
         await upload(stub.chat())
-        await anyio.sleep(5)
+        await anyio.sleep(105)
         assert importer.committed == [b"a", b"b", b"c"]
         await assert_no_leaks(server, channel)
 
 
 async def test_dropped_call_whose_response_never_ends_is_cancelled_after_ten_seconds():
-    feed = Feed(interval=1)
+    feed = Feed(interval=0.05)
     async with in_memory(feed, hang=100) as (server, channel, stub):
         await upload(stub.chat())
         await until(lambda: feed.running)
@@ -302,7 +343,7 @@ async def test_exit_while_another_task_receives_names_the_cause():
 
 async def test_exit_that_gives_up_on_the_status_is_logged(caplog):
     caplog.set_level("DEBUG", "orbit_net.client")
-    async with in_memory(Feed()) as (_, _, stub), stub.chat() as call:
+    async with in_memory(Feed(1)) as (_, _, stub), stub.chat() as call:
         await call.end()
         await call.recv_message()
     assert "recv_trailing_metadata()" in caplog.text

@@ -3,12 +3,14 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import anyio
 import pytest
 
 from orbit_net import sync
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.closing import Caller
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.grpclib.server import Server as GrpclibServer
@@ -228,7 +230,9 @@ async def test_web_handler_can_drain_or_close_its_server(transport, grace):
         await until(lambda: server._closed)
 
 
-async def test_grpclib_handler_can_close_its_server_and_wait(how):
+async def test_grpclib_handler_can_close_its_server_and_wait(how, monkeypatch):
+    monkeypatch.setattr("orbit_net._rpc.server.server.Caller", partial(Caller, grace=0.02))
+
     async def close():
         server.close()
         await server.wait_closed()
