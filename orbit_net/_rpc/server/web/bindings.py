@@ -66,7 +66,7 @@ class Binding:
 
     @property
     def takes_query(self) -> bool:
-        """Whether query parameters set fields. With ``body: "*"`` they do not."""
+        """Whether the route declares query parameters. With ``body: "*"`` they only fill in what the body lacks."""
         return self.body is not None or not self.has_body
 
     def allows(self, http_method: str) -> bool:

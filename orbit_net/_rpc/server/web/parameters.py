@@ -54,16 +54,14 @@ def _members(value: Any) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def read_query(
-    schema: ApiSchema, message: str | None, query: bytes, tolerated: frozenset[str] | None
-) -> dict[str, Any]:
+def read_query(schema: ApiSchema, message: str, query: bytes, tolerated: frozenset[str] | None) -> dict[str, Any]:
     """Return the fields of ``message`` that a raw query sets, by JSON name. Raises :class:`ParseError`.
 
     A parameter that starts with a field is applied or rejected. Others are ignored, as unknown fields are.
 
     Args:
         schema: Has the message.
-        message: Its full name, or None if the body has all fields.
+        message: Its full name.
         query: The raw query.
         tolerated: The only names to ignore besides those that start with ``$``, or None for any.
     """
@@ -71,12 +69,11 @@ def read_query(
     for name, octets in parse_qsl(query.decode("latin-1"), keep_blank_values=True, encoding="latin-1"):
         head = _HEAD.match(name)
         assert head is not None
-        first = head[0] if message and schema.field(message, head[0]) else head[1]
-        if not message or (field := schema.field(message, first)) is None:
+        first = head[0] if schema.field(message, head[0]) else head[1]
+        if (field := schema.field(message, first)) is None:
             if tolerated is None or name in tolerated or name.startswith("$"):
                 continue
-            reason = f"{message} has no such field" if message else "this route takes its fields from the body"
-            raise ParseError(f"unknown query parameter {name!r:.80}: {reason}")
+            raise ParseError(f"unknown query parameter {name!r:.80}: {message} has no such field")
         try:
             _check_depth(name)
             rest, text = utf8(name[len(first) :], "a name"), utf8(octets, "its value")
@@ -192,6 +189,34 @@ def _scalar(kind: str, text: str) -> Any:
         total = sum(int(Decimal(count) * _NANOSECONDS[unit]) for count, unit in _TIME_SPAN.findall(text))
         return f"{duration[1]}{total // 10**9}.{total % 10**9:09d}s"
     return text
+
+
+def default_of(schema: ApiSchema, field: Field) -> Any:
+    """Return the JSON of a field that is not set."""
+    if field.repeated:
+        return {} if field.is_map else []
+    if field.type == "message":
+        return {} if field.has_fields else None
+    if field.type == "enum":
+        return next(iter(schema.enums.get(field.target, ())), 0)
+    return {"string": "", "bytes": "", "bool": False}.get(field.type, "0" if field.type.endswith("64") else 0)
+
+
+def not_set_in(schema: ApiSchema, message: str, target: Any, query: dict[str, Any]) -> dict[str, Any]:
+    """Return the part of a query whose fields the JSON of a message does not set.
+
+    A default value does not count: some clients write every field, and their ``false`` must not undo a dry run.
+    """
+    rest = {}
+    for name, value in query.items():
+        field = schema.field(message, name)
+        assert field is not None
+        present = lookup(target, [field])
+        if not present or present == default_of(schema, field):
+            rest[name] = value
+        elif field.has_fields:
+            rest[name] = not_set_in(schema, field.target, present, value)
+    return rest
 
 
 def merge(schema: ApiSchema, message: str, target: Any, query: dict[str, Any]) -> None:

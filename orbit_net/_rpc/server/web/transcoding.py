@@ -7,10 +7,20 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.codec.json_values import Invalid, write_field_mask
 from orbit_net._rpc.server.web.masks import implied_paths, masks_in, read_paths, serialized
-from orbit_net._rpc.server.web.parameters import assign, lookup, merge, read_query, read_value, utf8
+from orbit_net._rpc.server.web.parameters import (
+    assign,
+    default_of,
+    lookup,
+    merge,
+    not_set_in,
+    read_query,
+    read_value,
+    utf8,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -60,17 +70,8 @@ class RestCodec:
         value, field = self._json.to_value(message, message_type), self._binding.response_body
         if field is not None:
             name = field.name if self._json.proto_names else field.json_name
-            value = value[name] if name in value else self._default(field)
+            value = value[name] if name in value else default_of(self._schema, field)
         return dump_json(value).encode()
-
-    def _default(self, field: Field) -> Any:
-        if field.repeated:
-            return {} if field.is_map else []
-        if field.type == "message":
-            return {} if field.has_fields else None
-        if field.type == "enum":
-            return next(iter(self._schema.enums.get(field.target, ())), 0)
-        return {"string": "", "bytes": "", "bool": False}.get(field.type, "0" if field.type.endswith("64") else 0)
 
     def decode(self, data: bytes, message_type: Any) -> Any:
         """Return the request message with the body ``data``. Raises as :meth:`WebJsonCodec.decode` does."""
@@ -80,12 +81,11 @@ class RestCodec:
         return _BINARY.decode(_BINARY.encode(message, message_type) + masks, message_type) if masks else message
 
     def _complete(self, body: Any) -> Any:
-        """Return the JSON value of the whole request. The path overrides the body; the query must agree with both."""
+        """Return the JSON value of the whole request. The path overrides the body, and the query adds to both."""
         schema, binding = self._schema, self._binding
         request, update = binding.method.request, binding.update
         message = body if binding.body is None else {} if body is None else {binding.body.json_name: body}
-        queried = request if binding.takes_query else None
-        query = read_query(schema, queried, self._query, self._tolerated) if self._query else {}
+        query = read_query(schema, request, self._query, self._tolerated) if self._query else {}
         implied: set[str] = set()
         if update is not None and all(lookup(each, [update.mask]) in (None, "") for each in (message, query)):
             for each in (message, query):
@@ -96,6 +96,8 @@ class RestCodec:
             field = variable.fields[-1]
             text = utf8(unquote(text, "latin-1"), f"the value of {field.name}")
             assign(message, variable.fields, read_value(schema, field, text))
+        if not binding.takes_query:
+            query = self._beside_whole_body(message, query)
         for fields in masks_in(schema, request, query):
             described = update.message if update is not None and fields == (update.mask,) else ""
             self._set_mask(query, fields, list(read_paths(schema, described, lookup(query, fields))))
@@ -103,6 +105,17 @@ class RestCodec:
         if update is not None and implied:
             self._set_mask(message, [update.mask], sorted(implied))
         return message
+
+    def _beside_whole_body(self, message: Any, query: dict[str, Any]) -> dict[str, Any]:
+        """Return the part of the query that applies with ``body: "*"``. Strict JSON allows none."""
+        schema, request = self._schema, self._binding.method.request
+        rest = not_set_in(schema, request, message, query)
+        if self._tolerated is not None:
+            for field in filter(None, (schema.field(request, name) for name in query)):
+                if field.json_name in rest or self._tolerated.isdisjoint((field.name, field.json_name)):
+                    reason = "this route takes its fields from the body"
+                    raise ParseError(f"unexpected query parameter {field.json_name!r}: {reason}")
+        return rest
 
     def _set_mask(self, message: Any, fields: Sequence[Field], paths: list[str]) -> None:
         try:

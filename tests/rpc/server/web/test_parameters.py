@@ -86,11 +86,29 @@ async def test_the_query_adds_to_the_path_and_the_body_but_cannot_contradict_the
     assert merged.json == {"page": 1, "limit": 2, "near": {"line1": "a", "city": "b"}}
 
 
-async def test_the_query_of_a_route_whose_body_is_the_whole_request_sets_no_field():
+@pytest.mark.parametrize(
+    ("query", "body", "added"),
+    [
+        ("deleted=true&other=1&$alt=json", {}, {"deleted": True}),
+        ("tags=a&tags=b&labels[a]=b", {}, {"tags": ["a", "b"], "labels": {"a": "b"}}),
+        ("near.city=b&near.line1=b", {"near": {"line1": "a"}}, {"near": {"line1": "a", "city": "b"}}),
+        ("page=2&limit=x&deleted=false&tags=b", {"limit": 2, "deleted": True, "tags": ["a"]}, {}),
+        ("deleted=true", {"deleted": None}, {"deleted": True}),
+    ],
+)
+async def test_the_query_of_a_whole_body_route_sets_what_the_body_and_the_path_do_not(query, body, added):
     async with web_client("http1", shop()) as client:
-        response = await client.request("POST", "/v1/pages/1?page=2&deleted=true&limit=x", JSON, b'{"limit": 2}')
-        failed = await client.request("POST", "/v1/products?$alt=json", JSON, b"{}")
-    assert (response.json, failed.json["error"]["status"]) == ({"page": 1, "limit": 2}, "UNAUTHENTICATED")
+        response = await client.request("POST", f"/v1/pages/1?{query}", JSON, json.dumps(body).encode())
+    assert response.json == {"page": 1, **body, **added}
+
+
+@pytest.mark.parametrize(
+    ("query", "body"),
+    [("deleted=true", {"deleted": False}), ("deleted=perhaps", {}), ("near.twon=a", {}), ("price=1", {"token": "YQ"})],
+)
+async def test_a_whole_body_route_rejects_a_parameter_that_it_cannot_apply(query, body):
+    async with web_client("http1", shop()) as client:
+        assert (await client.request("POST", f"/v1/pages/1?{query}", JSON, json.dumps(body).encode())).status == 400
 
 
 @pytest.mark.parametrize(
@@ -105,7 +123,8 @@ async def test_the_query_of_a_route_whose_body_is_the_whole_request_sets_no_fiel
         ("PATCH /v1/products/a?updateMask=labels.`myKey`", {}, ["labels.`myKey`"]),
         ("PATCH /v1/products", {"product": {"state": 1}, "validateOnly": True}, ["state"]),
         ("PATCH /v1/products", {"product": {"state": 1}, "update_mask": "name"}, ["name"]),
-        ("PATCH /v1/products?update_mask=name", {"product": {"state": 1}}, ["state"]),
+        ("PATCH /v1/products?update_mask=name", {"product": {"state": 1}}, ["name"]),
+        ("PATCH /v1/products?update_mask=origin.line_1", {"updateMask": "name"}, ["name"]),
         ("PATCH /v1/names/a", {"origin": {"city": "b"}, "updateMask": ""}, ["origin.city"]),
         ("PUT /v1/products/a", {"state": 1}, []),
     ],

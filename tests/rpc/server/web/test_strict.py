@@ -56,6 +56,14 @@ async def test_known_names_and_system_parameters_pass():
     assert binary.status == 200
 
 
+async def test_a_system_parameter_that_names_a_field_is_rejected_unless_the_body_sets_that():
+    patch = {"components": {"securitySchemes": {"own": {"type": "apiKey", "in": "query", "name": "token"}}}}
+    async with web_client("http1", shop(), web=WebSettings(json_strict=True, openapi_patch=patch)) as client:
+        assert (await send(client, "POST /v1/pages/1?token=YQ", {})).status == 400
+        assert (await send(client, "POST /v1/pages/1?token=YQ", {"token": "Yg=="})).json["token"] == "Yg=="
+        assert (await send(client, "POST /v1/pages/1?limit=1", {"limit": 1})).status == 400
+
+
 async def test_a_message_of_a_stream_is_checked_too():
     async with web_client("http1", shop(), web=STRICT) as client:
         headers, body = {"content-type": "application/connect+json"}, b'\0\0\0\0\x08{"a": 1}'
