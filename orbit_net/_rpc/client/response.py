@@ -5,11 +5,13 @@ Source: PROTOCOL-HTTP2 "Responses", *http-grpc-status-mapping*.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._rpc.client.error_metadata import ErrorMetadata
 from orbit_net._rpc.client.stream import http_head_of
-from orbit_net._rpc.http2.metadata import decode_binary, decode_message
+from orbit_net._rpc.http2.metadata import decode_binary, decode_message, decode_metadata
 from orbit_net._rpc.http2.non_grpc_body import http_fault
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import CallReset, ConnectionRefused, RpcError, _HttpHeaders
@@ -63,6 +65,10 @@ def with_http_head(error: RpcError, stream: AttemptStream | None) -> RpcError:
         error.http_headers = _HttpHeaders(
             [(key.decode("latin-1"), text.decode("latin-1")) for key, text in head.fields]
         )
+    if fields := getattr(stream, "error_headers", None):  # only a web stream has them
+        error.trailing_metadata = metadata = ErrorMetadata(error.trailing_metadata)
+        with suppress(ValueError):  # a malformed header must not hide the status
+            metadata.headers = decode_metadata(fields)
     return error
 
 

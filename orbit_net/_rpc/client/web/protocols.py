@@ -36,8 +36,8 @@ _STATUS_SLACK: Final = 8
 _MAX_URL: Final = 4_096
 """Bytes of a GET's path and query. A longer request is posted, since common servers allow 8 KiB for the whole head."""
 _MAX_MILLISECONDS: Final = 9_999_999_999
-_SECRET: Final = (b"set-cookie", b"location")
-"""Headers that stay out of an error's metadata, which programs log and forward."""
+_SECRET: Final = (b"authorization", b"proxy-authorization", b"cookie", b"set-cookie", b"location")
+"""Headers that are never an error's metadata."""
 
 
 class Adapter(WebClientStream):

@@ -86,6 +86,8 @@ class WebClientStream(ABC):
 
     head: HeaderBlock | None = None
     """The HTTP status and headers."""
+    error_headers: Sequence[Field] = ()
+    """The headers that an error's metadata has by name only."""
     headers: HeaderBlock | None = None
     trailers: HeaderBlock | None = None
     failure: Failure | None = None
@@ -128,7 +130,7 @@ class WebClientStream(ABC):
         """Return whether the head and the body so far decide the call's outcome, without the end of the body."""
 
     def _error_metadata(self) -> list[Field]:
-        """Return the fields of the head that the trailers of an error repeat."""
+        """Return the fields of the head that may be the metadata of an error."""
         return []
 
     # --- sending ---
@@ -220,8 +222,10 @@ class WebClientStream(ABC):
         except MessageError as error:
             self._reject(error)
             return
-        if not trailers.ok and (repeated := self._error_metadata()):
-            trailers = kind([*fields, *repeated], trailers.size)
+        if not trailers.ok:
+            self.error_headers = self._error_metadata()
+            if pushback := [field for field in self.error_headers if field[0] == b"grpc-retry-pushback-ms"]:
+                trailers = kind([*fields, *pushback], trailers.size)
         if isinstance(trailers, StatusOnly):
             trailers.headers = self._initial or HeaderBlock((), 0)
         self.trailers, self.ended = trailers, True

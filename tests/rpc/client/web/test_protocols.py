@@ -5,9 +5,11 @@ import pickle
 import random
 
 import pytest
+from multidict import MultiDict
 
 from orbit_net._rpc.client.web.protocols import _Envelopes
-from orbit_net.client import Channel, WebProtocol
+from orbit_net._rpc.http2.metadata import encode_metadata
+from orbit_net.client import Channel, RawMetadata, WebProtocol
 from orbit_net.codec import JsonCodec
 from orbit_net.compiler import load_protos
 from orbit_net.details import RetryInfo, RichStatus
@@ -121,8 +123,9 @@ async def test_compressed_connect_error_has_its_message_details_and_trailers():
 
 
 @pytest.mark.parametrize("streaming", [False, True])
-async def test_connect_error_has_its_headers_as_metadata_after_its_trailers_and_without_secrets(streaming):
+async def test_connect_error_metadata_finds_headers_by_name_but_forwards_only_trailers(streaming):
     headers = {"quota": "daily", "cost": "1", "set_cookie": "secret", "location": "/?secret", "grpc_status": 0}
+    headers |= {"authorization": "secret", "x_access_token": "secret"}
     if streaming:
         answer = response(
             envelope(b'{"error": {"code": "aborted"}, "metadata": {"cost": ["7"]}}', 2), STREAM, **headers
@@ -131,7 +134,22 @@ async def test_connect_error_has_its_headers_as_metadata_after_its_trailers_and_
         answer = response(b'{"code": "aborted"}', JSON, 409, trailer_cost="7", **headers)
     error = await error_for(answer, "connect", streaming=streaming)
     assert error.status is Status.ABORTED
-    assert list(error.trailing_metadata.items()) == [("cost", "7"), ("quota", "daily"), ("cost", "1")]
+    for metadata in (error.trailing_metadata, pickle.loads(pickle.dumps(error)).trailing_metadata):
+        assert metadata["quota"] == metadata.get("quota") == metadata.getone("quota") == "daily"
+        assert (metadata.getall("cost"), metadata.get("other", "none")) == (["7", "1"], "none")
+        assert [name for name in ("quota", "authorization", "set-cookie", "location") if name in metadata] == ["quota"]
+        for forwarded in (metadata, {**metadata}, metadata.copy(), MultiDict(metadata), RawMetadata(metadata)):
+            assert encode_metadata(forwarded) == [(b"cost", b"7")]
+        assert "secret" not in repr(metadata)
+
+
+async def test_trailers_of_a_failed_connect_call_have_no_header_but_the_pushback():
+    answer = response(b'{"code": "aborted"}', JSON, 409, x_upstream="a", grpc_retry_pushback_ms=5)
+    async with scripted(answer) as server, Channel(server.url, protocol="connect", codec=RawCodec()) as channel:
+        with pytest.raises(RpcError) as caught:
+            await (call := EchoStub(channel).unary(b""))
+    assert list(call.raw_trailing_metadata) == [("grpc-retry-pushback-ms", "5")]
+    assert call.initial_metadata["x-upstream"] == (caught.value.trailing_metadata or {})["x-upstream"] == "a"
 
 
 @pytest.mark.parametrize(("protocol", "streaming"), [("grpc-web", False), ("connect", False), ("connect", True)])

@@ -1,0 +1,46 @@
+"""The metadata of a Connect error.
+
+Connect's servers send an error's metadata as plain headers, which nothing distinguishes from those of a gateway. A
+program that looks one up knows its name. One that iterates, to forward or log the metadata, must not get them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from multidict import MultiDict
+
+from orbit_net._rpc.http2.metadata import Metadata, MetadataValue
+
+
+class ErrorMetadata(MultiDict[MetadataValue]):
+    """Trailers whose lookups by name also find ``headers``. Pickles refer to this class by name."""
+
+    headers: Metadata = MultiDict()
+
+    def _all(self) -> Any:
+        return MultiDict([*self.items(), *self.headers.items()])
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._all()
+
+    def __getitem__(self, key: str) -> Any:
+        return self._all()[key]
+
+    def get(self, *positional: Any, **named: Any) -> Any:
+        """Return the first value of a key, or a default."""
+        return self._all().get(*positional, **named)
+
+    def getone(self, *positional: Any, **named: Any) -> Any:
+        """Return the first value of a key."""
+        return self._all().getone(*positional, **named)
+
+    def getall(self, *positional: Any, **named: Any) -> Any:
+        """Return the values of a key, those of the trailers first."""
+        return self._all().getall(*positional, **named)
+
+    def __bool__(self) -> bool:
+        return bool(self._all())  # for `(error.trailing_metadata or {}).get(key)`
+
+    def __reduce__(self) -> Any:
+        return type(self), (list(self.items()),), vars(self)
