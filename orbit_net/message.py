@@ -210,6 +210,11 @@ class ClosedEnum(Enum):
     __proto_closed__ = True
 
 
+class _ClassMetadata(betterproto2.ProtoClassMetadata):
+    # Without this, help() looks for the owner of the attribute in each base, and betterproto2's fails an assertion.
+    __objclass__ = betterproto2.Message
+
+
 class Message(betterproto2.Message):
     """Base class of generated protobuf messages. Every conversion and copy uses the codec of orbit_net.
 
@@ -243,6 +248,14 @@ class Message(betterproto2.Message):
         if "_orbit_net_hints" not in vars(cls):
             cls._orbit_net_hints = get_type_hints(cls, None, {})
         return cls._orbit_net_hints
+
+    @betterproto2.classproperty
+    def _betterproto(cls: Any) -> Any:  # noqa: N805
+        if "_orbit_net_metadata" not in vars(cls):
+            if not hasattr(cls, "__dataclass_fields__"):
+                raise AttributeError(f"{cls.__name__} has no fields")
+            cls._orbit_net_metadata = _ClassMetadata(cls)
+        return cls._orbit_net_metadata
 
     def __bytes__(self) -> bytes:
         return serialize(self)

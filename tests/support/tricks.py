@@ -8,6 +8,7 @@ FRAMES = {
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
     "_base/deprecation.py": "points a warning at the user's line; Python 3.11 has no skip_file_prefixes",
     "_cluster/actors/durable/copies.py": "finds the original of dataclasses.replace",
+    "_rpc/codec/replace.py": "finds the member of a oneof that dataclasses.replace was given",
     "_rpc/sync/threads.py": "detects a finalizer that runs in a starting thread",
 }
 
@@ -29,7 +30,6 @@ OWN_CLASSES = {
     "_rpc/codec/deferred.py",
     "_rpc/codec/fields.py",
     "_rpc/codec/oneofs.py",
-    "_rpc/codec/replace.py",
     "_rpc/server/settings.py",
     "message.py",
 }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import sys
+from contextlib import suppress
 from functools import partial
 from inspect import get_annotations
 from typing import Any, Final
@@ -23,6 +24,10 @@ _ADDED: Final = ("__init__", "__match_args__", "__dataclass_params__", "__datacl
 def defer_dataclass(cls: type) -> None:
     """Take the declarations of fields from a class, whose bases must have none, and defer the rest."""
     declared = {name: one for name, one in vars(cls).items() if type(one) is partial}
+    if sys.version_info >= (3, 14):
+        # The first reading adds a cache to vars(cls), which must not grow while a decorator iterates over it.
+        with suppress(NameError):
+            get_annotations(cls)
     names = [*_ADDED]
     if cls.__doc__ is None:
         names.append("__doc__")
@@ -49,8 +54,8 @@ class _Pending:
         if not self._results:
             self._results.append(self._build())  # threads may do so at the same time; all use the first result
         cls, found = self._cls, self._results[0]
-        for name in sorted(found, key=self._names.__contains__):  # the others first: the methods use them
-            if type(vars(cls).get(name)) is _Deferred or (name not in self._names and name not in vars(cls)):
+        for name in self._names:
+            if type(vars(cls).get(name)) is _Deferred:
                 setattr(cls, name, found[name])
         return found
 
@@ -66,21 +71,32 @@ class _Pending:
             "__qualname__": cls.__qualname__,
         }
         twin: Any = dataclasses.dataclass(eq=False, repr=False)(type(cls.__name__, (), body | fields | added))
-        return added | {name: getattr(twin, name) for name in self._names}
+        return {name: getattr(twin, name) for name in self._names}
 
 
 class _Deferred:
-    __slots__ = ("_name", "_pending")
+    """The placeholder of an attribute. It is also a proxy, for decorators and mocks that take it from ``vars(cls)``."""
+
+    __slots__ = ("_source",)
 
     def __init__(self, pending: _Pending, name: str) -> None:
-        self._pending = pending
-        self._name = name
+        object.__setattr__(self, "_source", (pending, name))
 
     def __get__(self, message: object, kind: type | None = None) -> Any:
-        value = self._pending.complete()[self._name]
+        value = _value_of(self)
         return value.__get__(message, kind) if callable(value) else value
 
-    @property
-    def __code__(self) -> Any:
-        """The code of a method. PyPy's ``inspect.signature`` ignores a constructor that has none."""
-        return self._pending.complete()[self._name].__code__
+    def __getattribute__(self, name: str) -> Any:
+        """Forward all names, also ``__class__`` for ``isinstance``."""
+        return getattr(_value_of(self), name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(_value_of(self), name, value)
+
+    def __call__(self, /, *positional: Any, **named: Any) -> Any:
+        return _value_of(self)(*positional, **named)
+
+
+def _value_of(placeholder: _Deferred) -> Any:
+    pending, name = object.__getattribute__(placeholder, "_source")
+    return pending.complete()[name]

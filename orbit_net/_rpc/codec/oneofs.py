@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import dataclasses
 from functools import wraps
-from inspect import get_annotations
+from inspect import get_annotations, isfunction
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.replace import oneofs_of, prepare
+from orbit_net._rpc.codec.replace import oneofs_of, superseded
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:
@@ -29,6 +29,9 @@ class _Default:
 def enforce_oneofs(cls: Any) -> None:
     """Add a ``__setattr__`` and a constructor to a message class, before ``@dataclass`` processes it."""
     fields = {name: one for name, one in vars(cls).items() if isinstance(one, dataclasses.Field)}
+    inherited = getattr(cls, "__dataclass_fields__", {})  # which also completes a deferred base
+    if isfunction(own := vars(cls).get("__init__")) and oneofs_of(inherited | fields):
+        cls.__init__ = _without_superseded(own)
     if fields and cls.__setattr__ is _put:
         # Any other class was written by hand, and keeps the constructor of its dataclass.
         generated = all("betterproto" in one.metadata for one in fields.values()) and [*get_annotations(cls)] == [
@@ -47,14 +50,18 @@ def oneof_attributes(cls: type, fields: dict[str, dataclasses.Field[Any]], *, ha
 
     def set_field(self: Any, name: str, value: object) -> None:
         if value is not None and name in oneof_of:
-            if self._orbit_net_prepared is not type(self):
-                prepare(type(self))
-            for member in oneof_of[name]:
-                if member != name:
-                    _put(self, member, None)
+            # The first assignment is the constructor's. Old members stay unassigned, so that this holds for them too.
+            old = () if hasattr(self, name) else superseded(self)
+            if name in old:
+                value = None
+            else:
+                for member in oneof_of[name]:
+                    if member != name and member not in old:
+                        _put(self, member, None)
         _put(self, name, value)
 
-    added = {"__setattr__": set_field, _SETTER: set_field, "_orbit_net_prepared": None}
+    setattr(set_field, _SETTER, set_field)
+    added = {"__setattr__": set_field}
     if has_constructor:
         return added | {"__init__": _constructor(_compile_assign(cls, fields, oneofs, set_field), list(fields))}
     return added
@@ -62,28 +69,41 @@ def oneof_attributes(cls: type, fields: dict[str, dataclasses.Field[Any]], *, ha
 
 def has_own_setter(cls: Any) -> bool:
     """Return whether a class has a ``__setattr__`` that a decoder must call."""
-    return cls.__setattr__ not in (_put, getattr(cls, _SETTER, None))
+    return cls.__setattr__ is not _put and not _has_our_setter(cls)
+
+
+def _has_our_setter(cls: Any) -> bool:
+    return getattr(cls.__setattr__, _SETTER, None) is cls.__setattr__  # wraps() copies the attribute
 
 
 def assignment(source: Source, cls: Any, name: str, value: str) -> str:
     """Return the statement by which a decoder sets an attribute of ``message``."""
-    if cls.__setattr__ is getattr(cls, _SETTER, None):
-        if cls._orbit_net_prepared is not cls:
-            prepare(cls)
+    if _has_our_setter(cls):
         return f"{source.constant('put', _put)}(message, {name!r}, {value})"
     return f"message.{name} = {value}"
 
 
+def _without_superseded(constructor: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a hand-written constructor, which may check or choose among its arguments."""
+
+    @wraps(constructor)
+    def construct(*positional: Any, **named: Any) -> None:
+        constructor(*positional, **named | {name: None for name in superseded(positional[0]) if name in named})
+
+    return construct
+
+
 def _constructor(assign: Callable[..., bool], names: list[str]) -> Callable[..., None]:
     @wraps(assign)
-    def construct(self: Any, /, *positional: Any, **named: Any) -> None:
-        if self._orbit_net_prepared is not type(self):
-            prepare(type(self))
-        if assign(self, *positional, **named):
-            for name, value in [*zip(names, positional, strict=False), *named.items()]:  # the last one wins
-                setattr(self, name, value)
+    def construct(*positional: Any, **named: Any) -> None:  # beartype looks through only this signature
+        self = positional[0]
+        if assign(*positional, **named):
+            old = superseded(self)
+            for name, value in [*zip(names, positional[1:], strict=False), *named.items()]:  # the last one wins
+                setattr(self, name, None if name in old else value)
         self.__post_init__()
 
+    construct.__annotations__ = assign.__annotations__  # since Python 3.14, wraps() does not copy these
     return construct
 
 

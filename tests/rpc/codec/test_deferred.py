@@ -4,6 +4,7 @@ import copy
 import dataclasses
 import inspect
 import pickle
+import pydoc
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -74,6 +75,12 @@ def patched(kind):
     return inside, kind("a").name
 
 
+def autospecced(kind):
+    with mock.patch.object(kind, "__init__", autospec=True, return_value=None) as constructor:
+        kind(name="a")
+    return constructor.call_args.kwargs
+
+
 def matched(kind):
     match kind.parse(b"\n\1a"):
         case kind(name):
@@ -108,7 +115,7 @@ FIRST_USES = {
     "pickle": lambda kind: repr(pickle.loads(pickle.dumps(kind)).parse(b"\n\1a")),
     "replace": lambda kind: repr(getattr(copy, "replace", dataclasses.replace)(kind.parse(b""), name="b")),
     "pool": lambda kind: kind.__proto_pool__.type_to_url[kind],
-    **{use.__name__: use for use in (subclass, forwarding, patched, matched, assigned, misused)},
+    **{use.__name__: use for use in (subclass, forwarding, patched, autospecced, matched, assigned, misused)},
 }
 
 
@@ -118,6 +125,34 @@ def test_any_first_use_gives_what_an_eager_dataclass_gives(load, first):
     for name in ("Plain", "Choice", "Single"):
         for use in (FIRST_USES[first], *FIRST_USES.values()):
             assert repr(use(getattr(deferred, name))) == repr(use(getattr(eager, name)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("eager", [False, True])
+def test_help_shows_a_generated_class_and_its_module(load, eager):
+    for subject in (load(eager=eager).Choice, load(eager=eager)):
+        text = pydoc.plain(pydoc.render_doc(subject))
+        assert "Documented." in text
+        assert "points: " in text
+
+
+@pytest.mark.slow
+@pytest.mark.once
+@pytest.mark.parametrize("name", ["Plain", "Choice", "Single"])
+@pytest.mark.parametrize(("module", "decorator"), [("pydantic.dataclasses", "dataclass"), ("beartype", "beartype")])
+def test_validating_decorator_works_as_the_first_use(load, name, module, decorator):
+    kind = getattr(pytest.importorskip(module), decorator)(getattr(load(), name))
+    assert kind.parse(bytes(kind(name="a"))).name == "a"
+    with pytest.raises(Exception, match="name") as caught:
+        kind(name=1)
+    assert caught.typename in ("ValidationError", "BeartypeCallHintParamViolation")
+
+
+@pytest.mark.slow
+@pytest.mark.once
+def test_msgspec_converts_a_message_with_a_oneof(load):
+    json, kind = pytest.importorskip("msgspec.json"), load().Choice
+    assert json.decode(json.encode(kind(points=1)), type=kind) == kind(points=1)
 
 
 def test_import_builds_no_dataclass_and_any_finds_a_class_that_was_never_used(load):

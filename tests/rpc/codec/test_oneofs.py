@@ -69,7 +69,25 @@ class Traced(Everything, metaclass=Tracing):
     pass
 
 
-@pytest.mark.parametrize("kind", [Everything, Forwarding, FixedSignature, Extended, Traced])
+class Checking(Everything):
+    def __init__(self, /, **named):
+        assert sum(named.get(name) is not None for name in VALUES) == 1
+        super().__init__(**named)
+
+
+class Observed(Everything):
+    def __setattr__(self, name, value):
+        super().__setattr__(name, value)
+
+
+@pytest.mark.parametrize("kind", [Everything, Extended])
+def test_field_table_of_a_message_with_a_oneof_is_a_plain_dict_of_its_fields(kind):
+    for owner in (replace(kind(text="a"), number=1), kind):
+        assert type(owner.__dataclass_fields__) is dict
+        assert tuple(owner.__dataclass_fields__.values()) == fields(kind)
+
+
+@pytest.mark.parametrize("kind", [Everything, Forwarding, FixedSignature, Extended, Traced, Checking, Observed])
 def test_dataclass_replace_switches_a_oneof_to_the_given_member(kind):
     for change in (replace, getattr(copy, "replace", replace)):
         for old, new in product(VALUES, repeat=2):
@@ -116,7 +134,7 @@ def test_replace_works_if_new_has_a_fixed_signature_and_after_the_constructor_wa
         def __new__(cls, a=None, b=None):
             return super().__new__(cls)
 
-    assert replace(Strict(a=1), a=2).a == 2
+    assert replace(Strict(b=1), a=2) == Strict(a=2)
     assert replace(Choice(b=1), a=2).a == 2
     original = Choice.__init__
     Choice.__init__ = wraps(original)(lambda self, a=None, b=None: original(self, a, b))
@@ -130,6 +148,15 @@ def test_assignment_in_post_init_overrides_the_member_given_to_replace():
             self.text = "a"
 
     assert replace(Normalized(), number=1).WhichOneof("choice") == "text"
+
+
+def test_assignment_in_a_constructor_overrides_the_member_given_to_replace():
+    class Fixed(Extended):
+        def __init__(self, /, **named):
+            super().__init__(**named)
+            self.text = "a"
+
+    assert replace(Fixed(), number=1).WhichOneof("choice") == "text"
 
 
 def test_last_member_wins_in_a_message_built_while_another_object_is_replaced():

@@ -15,8 +15,6 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
-from orbit_net._rpc.codec import replace
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -68,8 +66,6 @@ def _replaced(kind: type) -> Any:
     frame = frame and frame.f_back
     for _ in range(1 if type(kind).__call__ is type.__call__ else _MAX_FRAMES):
         frame = frame and frame.f_back
-        if frame is not None and frame.f_globals is vars(replace):  # its wrapper around a message's constructor
-            frame = frame.f_back
         if frame is None or frame.f_globals is globals():  # the constructor of another object
             break
         if frame.f_globals is vars(dataclasses) and frame.f_code.co_name in ("replace", "_replace"):
