@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from hashlib import blake2b
 from math import ceil
@@ -221,12 +221,22 @@ class TurnContext(WaitChain):
         return document if changed is None else Document(changed, document.reminders, document.receipts)
 
     def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
-        """Return the JSON of the arguments of a timer or reminder, and their tags."""
+        """Return the JSON of the arguments of a timer or reminder, and their tags.
+
+        Saved arguments keep their types if all of them can. Otherwise they are converted like those of a call.
+        """
         schema = self.owner.schema.method(method)
+
+        def encode(schema: MethodSchema, *, tuples: bool) -> tuple[str, Any]:
+            placed, _ = visiting(self.unknown, schema.encode, arguments, {})
+            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=tuples)))
+
         try:
             schema.parameters.check(arguments, {})
-            placed, _ = visiting(self.unknown, (schema.exact if is_saved else schema).encode, arguments, {})
-            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=is_saved)))
+            if is_saved:
+                with suppress(Mismatch):
+                    return encode(schema.exact, tuples=True)
+            return encode(schema, tuples=False)
         except (TypeError, Mismatch) as error:
             raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 

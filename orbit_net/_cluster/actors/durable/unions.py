@@ -83,7 +83,7 @@ class UnionConverter:
             return written
         if shape is None or shape.name not in self._by_name or tag_of(written) is None:
             read = self._read(written if self._stored else _untagged(written))
-            if not (read == value or is_same(read, value)) or (self._exact and type(read) is not type(value)):
+            if not (read == value or is_same(read, value)):
                 raise self._misread(value)
         elif shape.kind in self._contested and not self._reads_as_class(_untagged(written), shape.kind):
             # Readers that get no tags must not take it for the other member.
@@ -111,7 +111,7 @@ class UnionConverter:
         read = self._read(written)
         if (type(read) is type(value) and not self._has_rivals and read == value) or is_same(read, value):
             return written
-        equal = []
+        first, is_equal, equal = written, read == value, []
         for member, tag in zip(self._members, self._tags, strict=True):
             with suppress(Mismatch):
                 written = _as_stored(member.encode, value)
@@ -126,6 +126,8 @@ class UnionConverter:
                 return written
             if read == value and is_same(self._read(labelled := tagged(written, tag)), meant):
                 return labelled
+        if is_equal:  # no tag keeps its type: a boolean takes none, and a tuple has its own
+            return first
         raise self._misread(value)
 
     def _misread(self, value: Any) -> Mismatch:

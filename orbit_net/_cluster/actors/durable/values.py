@@ -29,15 +29,12 @@ from orbit_net._cluster.actors.durable.classes import (
     without_aliases,
 )
 from orbit_net._cluster.actors.durable.conversion import (
-    IGNORE_UNKNOWN,
     Converter,
     Mismatch,
     Shape,
     below,
     checked,
-    is_same,
     unexpected,
-    visiting,
     visitor,
     within,
 )
@@ -114,7 +111,7 @@ class Converters:
             return _collection(_COLLECTIONS[origin], self.of(arguments[0] if arguments else Any, in_union=in_union))
         if origin in _MAPPINGS:
             key, value = arguments or (str, Any)
-            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union), exact=self._exact)
+            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union))
         if origin in _LOSSY or arguments or not isinstance(origin, type):
             raise _unsupported(annotation)
         known = self._classes
@@ -300,7 +297,7 @@ def _fixed(items: list[Converter]) -> Converter:
     return Converter(lambda value: convert(0, value), lambda value: tuple(convert(1, value)))
 
 
-def _mapping(key: Converter, item: Converter, *, exact: bool) -> Converter:
+def _mapping(key: Converter, item: Converter) -> Converter:
     """A key that is not a string in JSON is written as its JSON text."""
     plain_key, plain = str if key.plain is str else None, item.plain
 
@@ -325,15 +322,9 @@ def _mapping(key: Converter, item: Converter, *, exact: bool) -> Converter:
             raise Mismatch(str(error)) from None
         if isinstance(value, time) and tag_of(written) is not None:
             raise Mismatch("the time would lose its time zone as a key")
-        if text is not value and (read := read_key(text)) is not value and not is_kept(value, written, read):
+        if text is not value and read_key(text) != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
         return text
-
-    def is_kept(value: Any, written: Any, read: Any) -> bool:
-        if read != value:
-            return False
-        # A key has no tag, and no quotes that distinguish 1 from "1".
-        return not exact or is_same(read, value) or is_same(read, visiting(IGNORE_UNKNOWN, key.decode, written))
 
     def convert(keys: Callable[[Any], Any], values: Callable[[Any], Any], given: Any) -> Any:
         if type(given) is not dict and not isinstance(given, collections.abc.Mapping):

@@ -1,4 +1,4 @@
-"""A saved value is read back equal and with the same types, or its save fails."""
+"""A saved value is read back equal, and with the same types where a tag can keep them, or its save fails."""
 
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, timedelta
@@ -106,8 +106,8 @@ def holder(annotation):
 @pytest.mark.parametrize(
     "seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.slow)], ids=["few", "many"]
 )
-def test_random_value_is_read_back_with_its_types_or_is_not_saved(seeds):
-    saved = 0
+def test_random_value_is_read_back_equal_or_is_not_saved(seeds):
+    saved, retyped = 0, set()
     for seed in seeds:
         annotation, make = random_type(Random(seed), 1 + seed % 3)
         kind = holder(annotation)
@@ -118,7 +118,11 @@ def test_random_value_is_read_back_with_its_types_or_is_not_saved(seeds):
             except Mismatch:
                 continue
             saved += 1
-            assert described(codec.read(stored).value) == described([value]), (seed, annotation)
+            read = codec.read(stored).value
+            assert read == [value], (seed, annotation)
+            if described(read) != described([value]):
+                retyped.add(seed)
+    assert len(retyped) <= len(seeds) // 150, retyped  # the few values whose type no tag can keep
     assert saved > 6 * len(seeds)
 
 
@@ -157,10 +161,8 @@ def test_tagged_member_is_read_after_its_union_has_lost_the_other_member():
     ("annotation", "value", "reason"),
     [
         (str | Decimal, Decimal(1), "another member"),
-        (Level | bool, True, "another member"),
         (dict[str, str] | Up, {"$type": "Up"}, "another member"),
         (dict[int | str, int], {1: 1, "1": 2}, "another key"),
-        (dict[Decimal | int, int], {1: 1}, "another key"),
         (Any, {Level.LOW: 1}, "a key of type Level"),
     ],
 )
@@ -168,6 +170,21 @@ def test_value_that_would_change_is_not_saved(annotation, value, reason):
     kind = holder(annotation)
     with pytest.raises(Mismatch, match=rf"state\.value\[0\].*{reason}"):
         StateCodec(kind, "Box").write(kind([value]))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (dict[Level | int, int], {1: 1, 2: 2}),
+        (dict[Color | str, int], {"red": 1}),
+        (dict[Decimal | int, int], {1: 1}),
+        (Level | bool, True),
+        (Left | Any, (1,)),
+    ],
+)
+def test_value_whose_type_no_tag_can_keep_is_saved_as_an_equal_one(annotation, value):
+    codec = StateCodec(kind := holder(annotation), "Box")
+    assert codec.read(codec.write(kind([value]))).value == [value]
 
 
 def test_key_that_a_string_annotation_marks_as_not_required_may_be_missing():
@@ -200,7 +217,10 @@ class Seen:
 
 class Later(Actor[Seen]):
     async def plan(self, *, invalid: bool = False) -> None:
-        self.set_reminder("note", self._note, 1, Color.red, {1: 2} if invalid else (1,), after=1)
+        self.set_reminder("note", self._note, 1, Color.red, {1} if invalid else (1,), after=1)
+
+    async def plan_json(self) -> None:
+        self.set_reminder("note", self._note, 1.5, "a", {"counts": {7: (1,), None: 2}}, after=1)
 
     async def _note(self, number: float | int, color: str | Color, anything: Any) -> None:
         self.state.text = repr((number, color, anything))
@@ -218,3 +238,12 @@ async def test_arguments_of_a_reminder_keep_their_types(actor_cluster):
     await cluster.restart(downtime=1)
     await anyio.sleep(2)
     assert await cluster.actor(Later).text() == repr((1, Color.red, (1,)))
+
+
+@pytest.mark.anyio
+async def test_arguments_of_a_reminder_that_cannot_keep_their_types_are_saved_as_json(actor_cluster):
+    cluster = await actor_cluster(Later)
+    await cluster.actor(Later).plan_json()
+    await cluster.restart(downtime=1)
+    await anyio.sleep(2)
+    assert await cluster.actor(Later).text() == repr((1.5, "a", {"counts": {"7": [1], "null": 2}}))
