@@ -36,6 +36,7 @@ UNIT_pypy := -m 'not stress and (jit or not once)' $(addprefix tests/cluster/,ac
 	$(addprefix tests/rpc/,client codec http2 server transport sync/test_interruptions.py)
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
+CHANGES := tests/compat/test_changes.py
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 LONGEST := tests/cluster/|test_default_keepalive
@@ -50,7 +51,7 @@ TONIC := tests/interop/tonic
 NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
 
-.PHONY: help demo gen test lint types docs build clean test-all slow floods costs mutants wallets pure interop grpcio conformance \
+.PHONY: help demo gen test lint types docs build clean test-all slow upgrade floods costs mutants wallets pure interop grpcio conformance \
 	connect-conformance web-clients web-channel windows chaos administer soak grpcio-pure flaky stalls fallbacks coverage bench profile release lock node-tools go-programs
 
 help:
@@ -93,7 +94,7 @@ clean: ## remove environments and build output
 # The last targets run alone: they measure CPU time, or hold leases in real time.
 test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.13, 3.14 and 3.14t
 	$(MAKE) -j2 $(SYNC) conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio python-3.12 python-3.15 \
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow upgrade floods interop grpcio python-3.12 python-3.15 \
 		python-pypy mutants sim-raft sim-actors pure $(call pick,,python-3.13 python-3.14 python-3.14t web-clients)
 	$(MAKE) -j2 $(SYNC) windows web-channel grpcio-pure
 	$(MAKE) costs connect-conformance wallets demo
@@ -107,8 +108,12 @@ slow: .venv/installed .venv-full/group-integrations node-tools go-programs ## ru
 		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
 	diff .venv/quick-cases .venv-full/quick-cases
 
+upgrade: .venv-full/installed ## run the previous release's examples and public tests, and a program for each change: TESTS=path
+	$(if $(TESTS),,$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES))
+	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(TESTS)
+
 floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
-	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(addprefix --ignore=,tests/interop $(COSTS) $(MUTANTS)) $(call pick,-k 'not trio')
+	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(addprefix --ignore=,tests/interop $(COSTS) $(MUTANTS) $(CHANGES)) $(call pick,-k 'not trio')
 
 costs: .venv-full/installed ## check the CPU time and memory that hostile input costs
 	$(BIN)/pytest -q -m stress $(COSTS)

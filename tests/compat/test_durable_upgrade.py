@@ -14,13 +14,12 @@ import orbit_net
 from orbit_net._cluster.node.store_record import recorded_identity
 from orbit_net.actors import connect
 from support import upgrade_app
-from support.releases import check_out
+from support.releases import COMMITS, check_out
 from support.timeouts import HANG
 from support.upgrade_app import TEXT, ZONE, Account, Charge, Refund
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
-COMMITS = {"0.2.0": "491ac745", "0.3.0": "b30e306e", "0.4.0": "8540d4d1"}
 NEW = orbit_net.__version__
 PAYERS = [f"payer é{number}" for number in range(8)]
 PAYEES = [f"payee 中{number}" for number in range(8)]

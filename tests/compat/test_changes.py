@@ -1,0 +1,83 @@
+"""Each entry under "Changed" in the changelog has a program in ``changes`` that shows what was wrong before.
+
+The program's docstring has the start of each entry that it covers, and the line that it prints: on the release before
+each of those entries, and now::
+
+    Changed in 0.4.0: `send_message` waits for room
+    0.3.0: duplicates
+    now: each once
+
+If no program can show that the old result was wrong, the change breaks a right program, and must not be made.
+"""
+
+import ast
+import os
+import re
+import subprocess
+import sys
+from functools import cache
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+import orbit_net
+from support.releases import COMMITS, ROOT, check_out
+from support.timeouts import HANG
+
+pytestmark = pytest.mark.once
+
+PROGRAMS = {
+    path: ast.get_docstring(ast.parse(path.read_text("utf-8")))
+    for path in sorted(Path(__file__).with_name("changes").glob("[a-z]*.py"))
+}
+PREVIOUS = {new: old for old, new in pairwise([*COMMITS, orbit_net.__version__]) if old not in ("0.2.0", new)}
+"""For each version since 0.4.0, the release before it."""
+
+
+def claims(program):
+    return re.findall(r"^Changed in ([\d.]+): (.+)", PROGRAMS[program], re.MULTILINE)
+
+
+def outputs(program):
+    return dict(re.findall(r"^([\d.]+|now): (.+)", PROGRAMS[program], re.MULTILINE))
+
+
+def entries(version):
+    sections = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
+    [section] = [one for one in sections if one.startswith(f"[{version}]")]
+    parts = [part for part in section.split("\n### ") if part.startswith("Changed")]
+    return [" ".join(entry.split()) for part in parts for entry in part.split("\n- ")[1:]]
+
+
+@pytest.mark.parametrize("version", PREVIOUS)
+def test_every_change_has_a_program(version):
+    starts = tuple(start for program in PROGRAMS for named, start in claims(program) if named == version)
+    assert [entry for entry in entries(version) if not entry.startswith(starts)] == []
+
+
+@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
+def test_program_names_its_changes_and_a_result_that_each_has_changed(program):
+    printed = outputs(program)
+    assert claims(program)
+    for version, start in claims(program):
+        assert sum(entry.startswith(start) for entry in entries(version)) == 1, start
+        assert printed[PREVIOUS[version]] != printed.get(version, printed["now"])
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    return cache(lambda version: check_out(COMMITS[version], tmp_path_factory.mktemp("release"), "pyproject.toml"))
+
+
+@pytest.mark.stress
+@pytest.mark.parametrize(
+    ("program", "version"),
+    [pytest.param(path, version, id=f"{path.stem}-{version}") for path in PROGRAMS for version in outputs(path)],
+)
+def test_program_prints_its_stated_result(program, version, release, tmp_path):
+    environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    environment["PYTHONPATH"] = str(ROOT if version == "now" else release(version))
+    command = [sys.executable, program]
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=HANG)
+    assert (done.returncode, done.stdout.strip()) == (0, outputs(program)[version]), done.stderr

@@ -1,0 +1,103 @@
+"""Run the previous release's examples, and its quick tests that import only public modules, on the current package.
+
+``tests/compat/accepted-failures.toml`` lists the tests that may fail. An entry that matches no failure is an error too.
+"""
+
+import argparse
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from support.releases import COMMITS, ROOT, check_out
+
+ACCEPTED = ROOT / "tests" / "compat" / "accepted-failures.toml"
+PRIVATE = re.compile(r"\borbit_net(\.\w+)*(\.| import )_[a-z]")
+OMITTED = tuple(f"tests/{name}" for name in ("compat/", "docs/", "interop/", "sdks/", "system/chaos/", "web_clients/"))
+"""Tests of the release's own files, and folders outside the quick tier."""
+EXAMPLES = (
+    "tests/docs/test_examples.py::test_example_program_prints_its_documented_output",
+    "tests/docs/test_examples.py::test_tests_of_the_greeter_example_pass",
+    "tests/docs/test_messages.py",
+    "tests/docs/test_readme.py::test_readme_hello_runs_in_this_environment",
+    "tests/docs/test_readme.py::test_wallet_keeps_its_balance_when_the_node_is_killed",
+)
+
+
+def covers(name, case):
+    """Return whether ``name`` is the ID of a case, or of its test, file or folder."""
+    return case == name or case.startswith((f"{name}[", f"{name}::", f"{name.rstrip('/')}/"))
+
+
+def public_tests(tree):
+    files = {path.relative_to(tree).as_posix(): path.read_text("utf-8") for path in tree.glob("tests/**/test_*.py")}
+    return sorted(name for name, text in files.items() if not name.startswith(OMITTED) and not PRIVATE.search(text))
+
+
+def failures(tree, tests, *options):
+    """Run tests in ``tree``, and return the IDs of the cases that fail and of the files that cannot be imported."""
+    if not tests:
+        return set()
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "--cache-clear", "--continue-on-collection-errors"]
+    # What an accepted failure leaves open would otherwise fail the test that runs when it is collected.
+    command += ["-W", "ignore::pytest.PytestUnraisableExceptionWarning"]
+    # The seed chooses the cases of the quick tier, and so those that the list has to name.
+    environment = os.environ | {"PYTHONPATH": str(tree), "TEST_ORBIT_NET_SEED": "0"}
+    status = subprocess.run([*command, *options, *tests], cwd=tree, env=environment, check=False).returncode
+    cache = tree / ".pytest_cache" / "v" / "cache" / "lastfailed"
+    failed = set(json.loads(cache.read_text("utf-8"))) if cache.exists() else set()
+    if status != (pytest.ExitCode.TESTS_FAILED if failed else pytest.ExitCode.OK):
+        sys.exit(f"pytest could not run the tests: exit status {status}")
+    return failed
+
+
+def read_accepted(text):
+    entries = tomllib.loads(text).get("accepted", [])
+    if lacking := [entry for entry in entries if not entry.get("reason")]:
+        raise ValueError(f"accepted failures need a reason: {lacking}")
+    return [name for entry in entries for name in entry["tests"]]
+
+
+def problems(failed, accepted):
+    new = [case for case in sorted(failed) if not any(covers(name, case) for name in accepted)]
+    stale = [name for name in accepted if not any(covers(name, case) for case in failed)]
+    return [f"fails, and is not accepted: {case}" for case in new] + [f"accepted, but stale: {name}" for name in stale]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("paths", nargs="*", default=["tests"], help="files or folders of the release's tests")
+    parser.add_argument("--jobs", default="0", help="the number of worker processes")
+    parser.add_argument("--release", default=[*COMMITS][-1], choices=COMMITS, help="the list is that of the latest")
+    given = parser.parse_args()
+
+    def selected(names):
+        return [name for name in names if any(covers(path, name) for path in given.paths)]
+
+    accepted, workers = selected(read_accepted(ACCEPTED.read_text("utf-8"))), ("-n", given.jobs, "--dist=worksteal")
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            tree = check_out(COMMITS[given.release], Path(folder), ".")
+        except pytest.skip.Exception as missing:
+            print(f"not available here: {missing}")
+            return bool(os.environ.get("CI"))
+        shutil.rmtree(tree / "orbit_net")
+        shutil.copytree(ROOT / "orbit_net", tree / "orbit_net")
+        tests, examples = selected(public_tests(tree)), selected(EXAMPLES)
+        if not tests and not examples:
+            parser.error(f"{given.release} has no public tests in {' '.join(given.paths)}")
+        failed = failures(tree, tests, "--tier=quick", *workers) | failures(tree, examples, *workers)
+    found = problems(failed, accepted)
+    print(*found, f"{given.release}: {len(failed)} failures, {len(found)} differences from {ACCEPTED.name}", sep="\n")
+    return bool(found)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
