@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import anyio
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from anyio import CancelScope
 
     from orbit_net._rpc.deadline import Steps
+
+_REPEAT: Final = 0.1
 
 Running: TypeAlias = "tuple[Any, Steps]"
 """The asyncio task that runs a handler, and the handler's coroutine."""
@@ -49,6 +51,15 @@ class Cancellation:
         outer.cancel()
         # Shield now, and not when the handler resumes: anyio would meanwhile cancel a task that it awaits again.
         self._delivered = inner.shield = self._task.cancelling() > requests
+        if not self._delivered:
+            self._task.get_loop().call_later(_REPEAT, self._repeat)
+
+    def _repeat(self) -> None:
+        """Have anyio cancel the tasks that ``from_thread.run`` has started since, which would spin on a free lock."""
+        if not self._delivered:
+            self._inner.shield = True
+            self._inner.shield = False
+            self._task.get_loop().call_later(_REPEAT, self._repeat)
 
     def send(self, value: Any) -> Any:
         """Resume the handler for one step."""
@@ -89,6 +100,7 @@ class Cancellation:
 
     def end(self) -> None:
         """Stop, because the handler has ended and exited ``inner``."""
+        self._delivered = True
         self._timer.cancel()
         cancelled_once.difference_update((self._outer, id(self._task)))
         if self._native:

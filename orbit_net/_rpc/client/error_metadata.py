@@ -6,7 +6,7 @@ program that looks one up knows its name. One that iterates, to forward or log t
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Self
 
 from multidict import MultiDict
 
@@ -38,6 +38,33 @@ class ErrorMetadata(MultiDict[MetadataValue]):
     def getall(self, *positional: Any, **named: Any) -> Any:
         """Return the values of a key, those of the trailers first."""
         return self._all().getall(*positional, **named)
+
+    def popone(self, key: str, *positional: Any, **named: Any) -> Any:
+        """Remove and return the first value of a key."""
+        if super().__contains__(key):
+            return super().popone(key)
+        self.headers = MultiDict(self.headers)
+        return self.headers.popone(key, *positional, **named)
+
+    pop = popone
+
+    def popall(self, key: str, *positional: Any, **named: Any) -> Any:
+        """Remove and return the values of a key."""
+        values = self.getall(key, *positional, **named)
+        while key in self:
+            self.popone(key)
+        return values
+
+    def __delitem__(self, key: str) -> None:
+        self.popall(key)
+
+    def copy(self) -> Self:
+        """Return a copy that finds the same headers."""
+        copy = type(self)(self.items())
+        copy.headers = self.headers  # replaced, and never changed in place
+        return copy
+
+    __copy__ = copy
 
     def __bool__(self) -> bool:
         return bool(self._all())  # for `(error.trailing_metadata or {}).get(key)`

@@ -568,7 +568,7 @@ class Call:
             rule: The result of :meth:`exit_rule`.
             read_status: Reads to the end, and passes each reply that it discards to its argument.
             unread: Whether a reply has been taken from the stream, but not by the application.
-            dropped: Whether the application has dropped the call, so that nothing else would stop an endless response.
+            dropped: Whether the application has dropped the call, and so is not held up by further replies.
         """
         if rule is _WAIT and not dropped:
             await read_status(None)
@@ -582,7 +582,7 @@ class Call:
             if dropped and limit.is_exceeded_by(reply, now()):
                 seconds = 0
                 scope.cancel()
-            elif rule.after_reply < seconds:
+            elif rule.after_reply < seconds and not dropped:
                 seconds = rule.after_reply
                 scope.deadline = now() + seconds
 
@@ -590,7 +590,7 @@ class Call:
             if unread:
                 discard(b"")
             await read_status(discard)
-        if scope.cancelled_caught and (seconds == rule.timeout or (rule.warns and not dropped)):
+        if scope.cancelled_caught and (seconds == rule.timeout or (rule.warns and seconds)):
             _log.log(
                 logging.WARNING if seconds == rule.timeout else _exit_log.level(monotonic()),
                 "cancelling %s: its status did not arrive within %g s of leaving the call; "

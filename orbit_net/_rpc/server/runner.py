@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import anyio
 from grpclib.const import Handler
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.deadline import Steps, inherited_deadline
@@ -38,6 +39,7 @@ class HandlerRunner:
 
     Attributes:
         task: The asyncio or trio task, while the handler runs.
+        inner_task: The ID of the task in which the interceptors have called the handler.
         cleanup_timeout: If set, the handler is cancelled once with this timeout, whatever the server's settings.
     """
 
@@ -47,6 +49,7 @@ class HandlerRunner:
     task: Any = None
     cleanup_timeout: float | None = None
     handled = False
+    inner_task = 0
     _steps: Steps | None = None
     _cancellation: Cancellation | None = None
 
@@ -117,6 +120,8 @@ async def run_handler(call: Call) -> None:
     if runner.handled:
         raise LocalProtocolError(f"an interceptor called next() more than once for {call.method}")
     runner.handled = True
+    if call._context.chain is not None:
+        runner.inner_task = id(current_backend().current_task())
     func = call._handler.func
     if call._hooks.sees_metadata:
         call._metadata, func = await call._hooks.built_in.dispatch_request(call, func, call._head.content_type)

@@ -167,13 +167,6 @@ async def open_bidirectional(stub):
     return call
 
 
-async def open_half_closed(stub):
-    call = stub.chat()
-    await call.end()
-    await call.recv_message()
-    return call
-
-
 async def open_entered(stub):
     call = await stub.chat().__aenter__()
     await call.recv_message()
@@ -206,7 +199,6 @@ async def open_unary(stub):
 
 OPENERS = [
     open_bidirectional,
-    open_half_closed,
     open_entered,
     open_with_iterable,
     open_server_stream,
@@ -218,7 +210,7 @@ OPENERS = [
 @pytest.mark.parametrize("interceptors", [[], [CallLogging()]])
 @pytest.mark.parametrize("open_call", OPENERS)
 async def test_dropped_call_is_released_without_the_cycle_collector(open_call, interceptors):
-    async with in_memory(Feed(0.5), interceptors=interceptors) as (server, channel, stub):
+    async with in_memory(Feed(), interceptors=interceptors) as (server, channel, stub):
         gc.disable()
         try:
             await open_call(stub)
@@ -240,7 +232,7 @@ async def test_call_dropped_in_another_thread_is_closed_on_its_loop(open_call):
         if sys.implementation.name != "cpython":
             gc.collect()
 
-    async with in_memory(Feed(0.5), interceptors=[watch]) as (server, channel, stub):
+    async with in_memory(Feed(), interceptors=[watch]) as (server, channel, stub):
         holder = [await open_call(stub)]
         thread = threading.Thread(target=drop)
         thread.start()
@@ -256,6 +248,19 @@ async def test_complete_request_of_a_dropped_call_is_processed():
         await upload(stub.chat())
         await anyio.sleep(105)
         assert importer.committed == [b"a", b"b", b"c"]
+        await assert_no_leaks(server, channel)
+
+
+@pytest.mark.parametrize(("seconds", "committed"), [(20, [b"a", b"b", b"c"]), (100, None)])
+async def test_call_that_is_dropped_after_its_first_reply_continues_for_30_seconds(seconds, committed):
+    importer = Importer(seconds)
+    async with in_memory(importer, hang=100) as (server, channel, stub):
+        await upload(call := stub.chat())
+        await call.recv_message()
+        del call
+        gc.collect()
+        await anyio.sleep(31)
+        assert importer.committed == committed
         await assert_no_leaks(server, channel)
 
 

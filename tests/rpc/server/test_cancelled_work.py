@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from orbit_net.node import NodeConfig, OrbitNode
-from orbit_net.server import ServerSettings
+from orbit_net.server import ServerSettings, current_call
 from support.echo import Echo
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
@@ -55,6 +55,21 @@ async def test_thread_that_polls_sees_the_cancellation(rule, abandon, anyio_back
     finally:
         test_ended.set()
     assert ("cleaned" in events) == ((rule, anyio_backend_name) == ("once", "asyncio"))
+
+
+@pytest.mark.slow
+async def test_lock_that_a_thread_takes_on_the_loop_sees_the_cancellation():
+    events = []
+
+    def save(call):
+        events.append("started")
+        while not call.cancelled:
+            threading.Event().wait(0.001)
+        anyio.from_thread.run(anyio.Lock().acquire)
+        events.append("locked")
+
+    await cancel_when(lambda: events, lambda: anyio.to_thread.run_sync(save, current_call()), "once")
+    assert events == ["started"]
 
 
 @pytest.mark.slow

@@ -196,12 +196,21 @@ async def test_drain_in_a_background_task_waits_for_the_handler_that_started_it(
     assert (events, replies) == (["handler ended", "drained"], [reply])
 
 
-async def test_grace_period_ends_a_handler_that_awaits_the_drain_in_another_task(how):
+async def test_grace_period_ends_a_handler_that_awaits_the_drain_in_another_task(how, caplog):
     admin, replies = Admin(lambda: how(lambda: server.drain(5))), []
     async with virtual_time(), in_memory(admin, hang=100) as (server, _, stub):
         await outcome(lambda: stub.unary(b"stop", timeout=8), replies)
         await server.wait_closed()
     assert replies == [b"stop" if how in (directly, shielded) else Status.UNAVAILABLE]
+    assert ("handler's own task" in caplog.text) == (replies != [b"stop"])
+
+
+async def test_handler_that_an_interceptor_runs_in_another_task_drains_and_responds(how):
+    async def intercept(call, proceed):
+        await how(partial(proceed, call))
+
+    async with in_memory(Admin(lambda: server.drain(FOREVER)), server_interceptors=[intercept]) as (server, _, stub):
+        assert await stub.unary(b"stop") == b"stop"
 
 
 async def test_interceptor_can_drain_its_server():
