@@ -113,10 +113,13 @@ class MemoryNetwork:
         self.connects.append(target)
         if target in self.down or target not in self._accept:
             raise ConnectError(f"cannot connect: no in-memory server listens at {target}")
-        ours, theirs = memory_pair()
+        ours, theirs = self._pair(target)
         self.streams.append((ours, theirs))
         self._tasks.start_soon(self._accept[target], theirs)
         return ours
+
+    def _pair(self, target: str) -> tuple[ByteStream, ByteStream]:
+        return memory_pair()
 
     def connector(self, target: str) -> Callable[[], Awaitable[ByteStream]]:
         """Return the connector of a channel to ``target``."""
