@@ -20,8 +20,9 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
+from orbit_net._rpc.http2.bdp import BandwidthEstimator
 from orbit_net._rpc.http2.deframer import CompressedMessage, pack_prefix
-from orbit_net._rpc.http2.events import StreamFailed
+from orbit_net._rpc.http2.events import PingAcknowledged, StreamFailed
 from orbit_net._rpc.http2.frame_reader import FrameReader
 from orbit_net._rpc.http2.frames import (
     DEFAULT_WINDOW,
@@ -67,9 +68,11 @@ class H2Connection:
         settings: WireSettings | None = None,
         limits: FloodLimits | None = None,
         strikes: PingStrikes | None = None,
+        adaptive: bool = False,
     ) -> None:
         self.state = ConnectionState(client=client, settings=settings or WireSettings(), limits=limits, strikes=strikes)
         state = self.state
+        self._estimator = BandwidthEstimator(state.settings.stream_window) if adaptive else None
         # Shortcuts for the hot path.
         self.client = client
         self.settings = state.settings
@@ -105,6 +108,10 @@ class H2Connection:
         """Report the DATA of the streams whose headers satisfy ``is_raw`` unchanged, in place of messages."""
         self._receiver.is_raw = is_raw
 
+    def start(self, now: float) -> None:
+        """Set the time at which our first SETTINGS are written."""
+        self.tick(now)
+
     def tick(self, now: float) -> None:
         """Set the current time, in seconds of any monotonic clock. The flood limits refill with it."""
         self.guard.now = self._reader.now = now
@@ -123,6 +130,11 @@ class H2Connection:
             self._reader.feed(data)
         except RemoteProtocolError as error:
             events += self.fail(error)
+        if self._estimator is not None and self.failure is None:
+            if PingAcknowledged(b"orbitbdp") in events and (size := self._estimator.answered(self.guard.now)):
+                self.grow_windows(size)
+            if self._estimator.received(len(data), self.guard.now):
+                self.ping(b"orbitbdp")
         return events
 
     def fail(self, error: RemoteProtocolError) -> list[Event]:

@@ -220,7 +220,8 @@ class Connection:
     ) -> None:
         keepalive = None if upkeep is None else upkeep.keepalive
         strikes = PingStrikes(keepalive) if isinstance(keepalive, ServerKeepaliveSettings) else None
-        self.wire = H2Connection(client=client, settings=settings, limits=limits, strikes=strikes)
+        adaptive = upkeep is not None and upkeep.adaptive_window
+        self.wire = H2Connection(client=client, settings=settings, limits=limits, strikes=strikes, adaptive=adaptive)
         self._state = self.wire.state
         self.client = client
         self.counters = self.wire.counters
@@ -289,7 +290,7 @@ class Connection:
         if self.client and hasattr(self._transport, "send_now"):
             self._is_cancelled = cancellation_probe()
         now = anyio.current_time()
-        self.wire.tick(now)
+        self.wire.start(now)
         born = now if self._began is None else self._began
         upkeep = self._timers = ConnectionTimers(self, self._timer_settings, born=born, chance=self._jitter)
         self.tasks = RecurringTasks(tasks)
@@ -457,7 +458,7 @@ class Connection:
     async def _read(self, upkeep: ConnectionTimers) -> None:
         receive, wire, writer = self._transport.receive, self.wire, self.writer
         state, peer = wire.state, wire.peer
-        measured, current_time = upkeep if upkeep.estimator is not None else None, clock()
+        current_time = clock()
         while True:
             try:
                 data = await receive()
@@ -482,8 +483,6 @@ class Connection:
                 self.dispatch(events)
             if was_full and state.can_open:  # a stream that has closed is free, although its call still holds it
                 self.notify_owner()
-            if measured is not None:
-                measured.on_received(len(data), now)
             if wire.outbox.pending:
                 self.wake_writer()
                 if wire.outbox.control_size > wire.guard.limits.control_backlog:

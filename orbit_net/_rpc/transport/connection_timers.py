@@ -10,7 +10,6 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
-from orbit_net._rpc.http2.bdp import BandwidthEstimator
 from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepaliveSettings
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts, PeerTimeoutSettings
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
 
 
 _KEEPALIVE_PING: Final = b"orbitliv"
-_PROBE: Final = b"orbitbdp"
 _DRAIN_ACK_TIMEOUT: Final = 5.0
 """Seconds to wait for the PING acknowledgement between the two GOAWAYs of a drain."""
 _QUIET_ITERATIONS: Final = 5
@@ -66,9 +64,6 @@ class ConnectionTimers:
         self.dormant = False
         self.counts_idle = settings.life.max_idle is not None
         self._last_call_at = born
-        self.estimator: BandwidthEstimator | None = None
-        if settings.adaptive_window:
-            self.estimator = BandwidthEstimator(wire.settings.stream_window)
         self._connection = connection
         self._wire = wire
         self._keepalive = Keepalive(keepalive.interval, keepalive.timeout, without_calls=without_calls)
@@ -234,18 +229,7 @@ class ConnectionTimers:
             self._drain_due = _NEVER
             self._wire.finish_drain()
 
-    # --- BDP estimation ---
-
-    def on_received(self, size: int, now: float) -> None:
-        """Count received bytes, and send a BDP ping if the estimator asks for one."""
-        if self.estimator is not None and self.estimator.received(size, now):
-            self._wire.ping(_PROBE)
-
     def on_ping_acknowledged(self, opaque: bytes, now: float) -> None:
-        """Handle the acknowledgement of a keepalive or BDP ping."""
+        """Handle the acknowledgement of a keepalive ping."""
         if opaque == _KEEPALIVE_PING:
             self.nudge()  # the keepalive timeout is no longer due
-        elif opaque == _PROBE and self.estimator is not None:
-            size = self.estimator.answered(now)
-            if size is not None:
-                self._wire.grow_windows(size)
