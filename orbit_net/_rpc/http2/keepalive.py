@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from h2.errors import ErrorCodes
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import OptionalSeconds, Seconds, optional_seconds, seconds, settle
 from orbit_net.errors import RemoteProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _NEVER: Final = float("inf")
 
@@ -32,7 +35,8 @@ class KeepaliveSettings:
     Args:
         time: Silence after which a PING is sent; raised to at least 10 s. Off (None) by default, because a server may
             respond to frequent pings with GOAWAY.
-        timeout: The connection is closed if nothing arrives within this time after the PING.
+        timeout: The connection is closed if nothing arrives within this time after the PING, and data
+            that is queued before it does not advance. With ``time``, this is also TCP_USER_TIMEOUT (gRFC A18).
         permit_without_calls: Also ping connections without open calls.
         tcp_time: The idle time and probe interval of TCP keepalive. None keeps the system's setting.
     """
@@ -59,9 +63,11 @@ class ServerKeepaliveSettings:
 
     Args:
         time: Silence after which a PING is sent, or None for never.
-        timeout: The connection is closed if nothing arrives within this time after the PING.
+        timeout: The connection is closed if nothing arrives within this time after the PING, and data
+            that is queued before it does not advance. With ``time``, this is also TCP_USER_TIMEOUT (gRFC A18).
         min_ping_interval: The shortest allowed interval between a client's pings. Sending headers or data resets the
-            count of violations. None means 5 minutes, or 20 s if the server hosts Orbit's cluster services.
+            count of violations, and a transfer under way permits a ping per second. None means 5 minutes, or 20 s if
+            the server hosts Orbit's cluster services.
         permit_without_calls: Allow that rate without open calls too, instead of one ping in two hours. None means
             False, or True if the server hosts Orbit's cluster services.
         tcp_time: The idle time and probe interval of TCP keepalive. None keeps the system's setting.
@@ -128,14 +134,17 @@ class Keepalive:
 
 _WITHOUT_CALLS: Final = 7_200.0
 """Seconds between the pings of a client without calls (gRFC A8, "Server Enforcement")."""
+_DURING_TRANSFER: Final = 0.9
+"""Seconds between the pings of a client with a transfer under way, which may get nothing else from the server."""
 
 
 class PingStrikes:
-    """Counts the pings of a client that come too early."""
+    """Counts the pings of a client that come too early. ``has_transfer(since)`` reports a transfer under way."""
 
-    __slots__ = ("_last", "_min_interval", "_permit_without_calls", "strikes")
+    __slots__ = ("_has_transfer", "_last", "_min_interval", "_permit_without_calls", "strikes")
 
-    def __init__(self, settings: ServerKeepaliveSettings) -> None:
+    def __init__(self, settings: ServerKeepaliveSettings, has_transfer: Callable[[float], bool] | None = None) -> None:
+        self._has_transfer = has_transfer
         self.strikes = 0
         least = settings.min_ping_interval
         self._min_interval = LEAST_TIME_OF_PINGS if least is None else least
@@ -149,7 +158,7 @@ class PingStrikes:
         """
         last, self._last = self._last, now
         # gRFC A8: sending data or headers resets the strikes, which allows BDP pings.
-        if answered:
+        if answered or (now - last >= _DURING_TRANSFER and self._has_transfer and self._has_transfer(last)):
             self.strikes = 0
             return
         least = self._min_interval if calls or self._permit_without_calls else _WITHOUT_CALLS

@@ -7,6 +7,7 @@ are not counted: acknowledgements, pings between data, and window updates for da
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from h2.errors import ErrorCodes
@@ -92,7 +93,8 @@ class FloodGuard:
     """Applies :class:`FloodLimits` to one peer. Methods raise :class:`RemoteProtocolError` when one is exceeded.
 
     ``answered``: we sent headers or data since the last PING. ``overloaded``: the peer had waited for the last
-    unanswered call that it cancelled. ``strikes``, if given, also enforces the keepalive policy.
+    unanswered call that it cancelled. ``strikes``, if given, also enforces the keepalive policy. ``data_at`` and
+    ``credited_at`` are when DATA and a WINDOW_UPDATE last arrived.
     """
 
     __slots__ = (
@@ -104,6 +106,8 @@ class FloodGuard:
         "_strikes",
         "_updates",
         "answered",
+        "credited_at",
+        "data_at",
         "limits",
         "now",
         "overloaded",
@@ -115,6 +119,7 @@ class FloodGuard:
         self.answered = False
         self._strikes = strikes
         self.now = 0.0
+        self.data_at = self.credited_at = -inf
         self.useful = 0
         self.overloaded = False
         self._lag = TokenBucket(_LONGEST_LAG, 1.0)
@@ -182,6 +187,7 @@ class FloodGuard:
 
     def window_update(self) -> None:
         """Count a WINDOW_UPDATE that no DATA of ours explains."""
+        self.credited_at = self.now
         # A slow reader legitimately sends many updates late and in bursts, so those that our DATA explains are free.
         if self._due_updates:
             self._due_updates -= 1
@@ -197,6 +203,7 @@ class FloodGuard:
         """Count a DATA frame of ``size`` bytes of payload."""
         if size:
             self.useful += 1
+            self.data_at = self.now
             self._empty_run = 0
         else:
             self._empty_run += 1

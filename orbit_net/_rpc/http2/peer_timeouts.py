@@ -6,7 +6,8 @@ Sans-IO: the time is an argument.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from math import inf
+from typing import TYPE_CHECKING, Final
 
 from grpclib.const import Status
 from h2.errors import ErrorCodes
@@ -20,6 +21,15 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.events import Event
     from orbit_net._rpc.http2.stream import H2Stream
 
+_STALL_BUDGET: Final = 67_108_864
+"""Bytes that a server keeps queued for live clients that have stalled, unless the program has set the timeout."""
+
+
+class _Unset(float):
+    """The default of a timeout, as opposed to the same number from a program."""
+
+    __slots__ = ()
+
 
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
@@ -30,17 +40,44 @@ class PeerTimeoutSettings:
         handshake: From connecting until the peer's SETTINGS, including the TLS handshake.
         frame: From the first to the last byte of a header block or a non-DATA frame.
         acknowledgement: Until the peer acknowledges our SETTINGS (RFC 9113 §6.5.3).
-        stall: A stream that the peer's windows block for this long is reset (CVE-2019-9511, CVE-2019-9517). Infinity
-            disables it.
+        stall: A stream that the peer's windows block for this long is reset (CVE-2019-9511, CVE-2019-9517), and
+            a connection that the peer does not read is closed. Infinity disables it. If it is not given, it applies
+            only to a peer that is unreachable, or while the server holds over 64 MiB for stalled peers: a slow reader
+            may return credit minutes apart.
     """
 
     handshake: Seconds = seconds(10.0)
     frame: Seconds = seconds(10.0)
     acknowledgement: Seconds = seconds(20.0)
-    stall: Seconds = seconds(60.0)
+    stall: Seconds = seconds(_Unset(60.0))
 
     def __post_init__(self) -> None:
-        settle(self, *self.__slots__, endless=True)
+        settle(self, *[name for name in self.__slots__ if type(getattr(self, name)) is not _Unset], endless=True)
+
+
+class StallBudget:
+    """Decides whether a server keeps waiting for a live client that has stalled, by the memory of all such clients."""
+
+    __slots__ = ("_held", "_total")
+
+    def __init__(self) -> None:
+        self._held: dict[object, int] = {}
+        self._total = 0
+
+    def spares(self, holder: object, size: int, settings: PeerTimeoutSettings) -> bool:
+        """Record that ``holder`` keeps ``size`` stalled bytes. If it must drop them instead, return False."""
+        self.release(holder)
+        # Above the budget, those that hold more than an equal share go, so a hoarder cannot displace a slow reader.
+        is_excess = self._total + size > _STALL_BUDGET and size * (len(self._held) + 1) > _STALL_BUDGET
+        if is_excess or type(settings.stall) is not _Unset:
+            return False
+        self._held[holder] = size
+        self._total += size
+        return True
+
+    def release(self, holder: object) -> None:
+        """Record that ``holder`` has advanced or ended."""
+        self._total -= self._held.pop(holder, 0)
 
 
 class PeerTimeouts:
@@ -50,9 +87,12 @@ class PeerTimeouts:
     start a timer. While :attr:`quiet`, no check is needed until the next read or new stream.
     """
 
-    __slots__ = ("_born", "_settings", "_stalled", "_wire")
+    __slots__ = ("_born", "_budget", "_settings", "_stalled", "_wire")
 
-    def __init__(self, wire: H2Connection, settings: PeerTimeoutSettings, *, born: float) -> None:
+    def __init__(
+        self, wire: H2Connection, settings: PeerTimeoutSettings, *, born: float, budget: StallBudget | None = None
+    ) -> None:
+        self._budget = budget or StallBudget()
         self._wire = wire
         self._settings = settings
         self._born = born
@@ -75,10 +115,19 @@ class PeerTimeouts:
             due = min(due, self._born + settings.acknowledgement)
         if wire.unfinished_since is not None:
             due = min(due, wire.unfinished_since + settings.frame)
-        return min([due, *[since + settings.stall for _, since in self._stalled.values()]])
+        ends = [since + settings.stall for _, since in self._stalled.values()]
+        return min([due, *[end for end in ends if end > now]])
 
-    def check(self, now: float) -> list[Event]:
-        """Fail the streams or the connection that have timed out, and return the events."""
+    def wants_ping(self, now: float) -> bool:
+        """Return whether a PING should find out if the silent peer of a blocked stream is alive."""
+        stall = self._settings.stall
+        return bool(self._stalled) and type(stall) is _Unset and now >= self._wire.guard.now + stall / 2
+
+    def check(self, now: float, *, moved_at: float = -inf, is_reachable: bool = False) -> list[Event]:
+        """Fail the streams or the connection that have timed out, and return the events.
+
+        ``moved_at`` is when a queue on the link last advanced, and ``is_reachable`` whether TCP reaches the peer.
+        """
         try:
             self._check_connection(now)
         except RemoteProtocolError as error:
@@ -86,7 +135,15 @@ class PeerTimeouts:
         text = (
             f"the peer's flow-control window stayed closed for {self._settings.stall:g} s (PeerTimeoutSettings.stall)"
         )
-        stalled = self._find_stalled(now)
+        stalled, stall = self._find_stalled(now), self._settings.stall
+        self._budget.release(self)
+        # The peer cannot return credit for data that is still on its way.
+        if not stalled or now < moved_at + stall:
+            return []
+        # A message is kept whole until its last byte is sent.
+        size = sum(stream.out_size + stream.out_offset for stream in stalled)
+        if (is_reachable or now < self._wire.guard.now + stall) and self._budget.spares(self, size, self._settings):
+            return []
         return self._wire.break_streams(stalled, ErrorCodes.ENHANCE_YOUR_CALM, text, Status.RESOURCE_EXHAUSTED)
 
     def _check_connection(self, now: float) -> None:
@@ -127,7 +184,6 @@ class PeerTimeouts:
                 since = now
             elif now >= since + self._settings.stall:
                 found.append(stream)
-                continue
             self._stalled[stream.id] = (mark, since)
         return found
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.http2.peer_timeouts import StallBudget
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -93,6 +94,7 @@ class ServerContext:
     """The status for a request message that cannot be decompressed or decoded."""
     is_json: bool = False
     """Whether the codec is that of a web client's JSON."""
+    stalls: StallBudget = field(default_factory=StallBudget)
 
     @cached_property
     def raw(self) -> ServerContext:

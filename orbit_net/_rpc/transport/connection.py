@@ -41,8 +41,10 @@ from orbit_net._rpc.http2 import (
     WireSettings,
 )
 from orbit_net._rpc.http2.keepalive import TOO_MANY_PINGS, PingStrikes, ServerKeepaliveSettings
-from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings
+from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings, StallBudget
+from orbit_net._rpc.http2.receipts import RECEIPT_BYTES, RECEIPT_INTERVAL, confirm_arrival
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
+from orbit_net._rpc.transport.delivery import Delivery
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.redaction import quiet_hpack
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
@@ -219,7 +221,7 @@ class Connection:
         on_change: Callable[[], None] | None = None,
     ) -> None:
         keepalive = None if upkeep is None else upkeep.keepalive
-        strikes = PingStrikes(keepalive) if isinstance(keepalive, ServerKeepaliveSettings) else None
+        strikes = PingStrikes(keepalive, self._has_transfer) if isinstance(keepalive, ServerKeepaliveSettings) else None
         adaptive = upkeep is not None and upkeep.adaptive_window
         self.wire = H2Connection(client=client, settings=settings, limits=limits, strikes=strikes, adaptive=adaptive)
         self._state = self.wire.state
@@ -240,6 +242,7 @@ class Connection:
         self.wake_writer = self.writer.wake
         self.dispatch = dispatcher.dispatch
         self._timer_settings = upkeep or _NO_TIMEOUTS
+        self._stalls: StallBudget | None = None
         self._jitter = chance
         self._began = began
         self._timers: ConnectionTimers | None = None
@@ -277,7 +280,7 @@ class Connection:
         finally:
             self.closed, self._is_cancelled = True, int
             if self._timers is not None:
-                self._timers.stop()
+                self._timers.close()
                 self.writer.stop()
             self._ended.set()
             self._fail_all(Failure(Status.UNAVAILABLE, str(self.error or "the connection was closed")))
@@ -292,7 +295,14 @@ class Connection:
         now = anyio.current_time()
         self.wire.start(now)
         born = now if self._began is None else self._began
-        upkeep = self._timers = ConnectionTimers(self, self._timer_settings, born=born, chance=self._jitter)
+        upkeep = self._timers = ConnectionTimers(
+            self,
+            self._timer_settings,
+            Delivery(self._transport),
+            self._stalls or StallBudget(),
+            born=born,
+            chance=self._jitter,
+        )
         self.tasks = RecurringTasks(tasks)
         self.tasks.begin(self._write)
         self.tasks.begin(upkeep.run)
@@ -344,7 +354,9 @@ class Connection:
     def close(
         self, message: str = "the connection was closed", error_code: int = ErrorCodes.NO_ERROR, debug: bytes = b""
     ) -> None:
-        """Send GOAWAY, fail open streams with UNAVAILABLE, flush and close. No effect if already closing."""
+        """Send GOAWAY, fail open streams with UNAVAILABLE, flush and close. A drain is cut short."""
+        if self._timers is not None:
+            self._timers.hurry()
         if self._ending:
             return
         self.wire.goaway(error_code, debug)
@@ -459,6 +471,7 @@ class Connection:
         receive, wire, writer = self._transport.receive, self.wire, self.writer
         state, peer = wire.state, wire.peer
         current_time = clock()
+        unanswered, unanswered_since = 0, wire.guard.now
         while True:
             try:
                 data = await receive()
@@ -472,8 +485,10 @@ class Connection:
                 if not wire.peer.received:  # report what arrived instead of SETTINGS, which explains more
                     self.dispatch(wire.receive_eof())
                 return
-            writer.heard = True
             now = current_time()
+            if not writer.heard:
+                writer.heard, unanswered, unanswered_since = True, 0, now
+            unanswered += len(data)
             wire.tick(now)
             if upkeep.dormant:
                 upkeep.nudge()
@@ -481,22 +496,37 @@ class Connection:
             events = wire.receive_data(data)
             if events:
                 self.dispatch(events)
+            if unanswered >= RECEIPT_BYTES:
+                upkeep.on_transfer(now)
+                if now >= unanswered_since + RECEIPT_INTERVAL and state.open_streams and not self._ending:
+                    unanswered, unanswered_since = 0, now
+                    confirm_arrival(wire)
             if was_full and state.can_open:  # a stream that has closed is free, although its call still holds it
                 self.notify_owner()
             if wire.outbox.pending:
                 self.wake_writer()
                 if wire.outbox.control_size > wire.guard.limits.control_backlog:
-                    await self._flush_control()
+                    await self._flush_control(upkeep.delivery)
 
-    async def _flush_control(self) -> None:
+    async def _flush_control(self, delivery: Delivery) -> None:
         """Stop reading until the control frames that the peer provoked are written (CVE-2019-9512 and similar)."""
-        with anyio.move_on_after(_STALL) as stalled:
-            await self.writer.flushed()
-        if stalled.cancelled_caught:
-            self._lose(f"the peer read nothing for {_STALL:.0f} s but kept sending control frames", None)
-            self.abort()
+        began = anyio.current_time()
+        while (due := max(began, delivery.moved_at) + _STALL) > anyio.current_time():
+            with anyio.CancelScope(deadline=due):
+                await self.writer.flushed()
+                return
+            if self.wire.outbox.control_size <= self.wire.guard.limits.control_backlog:
+                return
+        self._lose(f"the peer read nothing for {_STALL:.0f} s but kept sending control frames", None)
+        self.abort()
 
     # --- called by the timers and the dispatcher ---
+
+    def _has_transfer(self, since: float) -> bool:
+        """Return whether DATA or credit has arrived after ``since``, or data waits for the reader at either end."""
+        wire = self.wire
+        has_moved = max(wire.guard.data_at, wire.guard.credited_at) > since
+        return has_moved or any(one.out_size or one.receive_window.available <= 0 for one in wire.streams.values())
 
     def rest(self) -> None:
         """Let the task that writes to the socket exit while the connection is idle. It restarts on the next write."""

@@ -1,4 +1,8 @@
-"""The timers of one connection: keepalive, idle time, maximum age, peer timeouts and shutdown."""
+"""The timers of one connection: keepalive, idle time, maximum age, peer timeouts and shutdown.
+
+Only the end of a grace period stops a transfer that is moving. The other timers count from its last progress: what the
+peer sends, and what :class:`Delivery` sees of our own bytes.
+"""
 
 from __future__ import annotations
 
@@ -13,16 +17,28 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepaliveSettings
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts, PeerTimeoutSettings
+from orbit_net._rpc.http2.receipts import confirm_reading
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._rpc.http2.keepalive import ServerKeepaliveSettings
+    from orbit_net._rpc.http2.peer_timeouts import StallBudget
     from orbit_net._rpc.transport.connection import Connection
+    from orbit_net._rpc.transport.delivery import Delivery
 
 
 _KEEPALIVE_PING: Final = b"orbitliv"
+_STALL_PING: Final = b"orbitstl"
 _DRAIN_ACK_TIMEOUT: Final = 5.0
 """Seconds to wait for the PING acknowledgement between the two GOAWAYs of a drain."""
+_MAX_DRAIN_ACK: Final = 60.0
+"""The most seconds to wait for it behind a transfer, during which a client could keep starting calls."""
+_DELIVERY: Final = 20.0
+"""Seconds without progress after which a drained connection abandons the responses that are on their way."""
+_LAST_FRAMES: Final = 256
+"""A backlog of up to this many bytes may be only the GOAWAYs and the PING of a drain."""
+_MIN_POLL: Final = 0.25
+"""Seconds between checks during a transfer. After it, the interval grows."""
 _QUIET_ITERATIONS: Final = 5
 """Loop iterations without I/O after which the socket counts as empty. Data needs a few to reach the reader."""
 _MAX_ITERATIONS: Final = 100
@@ -58,7 +74,16 @@ class ConnectionTimers:
     saves a fifth of its memory. If ``counts_idle`` is set, it must call :meth:`on_idle` when its last call ends.
     """
 
-    def __init__(self, connection: Connection, settings: UpkeepSettings, *, born: float, chance: float) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        settings: UpkeepSettings,
+        delivery: Delivery,
+        stalls: StallBudget,
+        *,
+        born: float,
+        chance: float,
+    ) -> None:
         wire, keepalive = connection.wire, settings.keepalive
         without_calls = not wire.client or bool(keepalive.permit_without_calls)
         self.dormant = False
@@ -68,11 +93,17 @@ class ConnectionTimers:
         self._wire = wire
         self._keepalive = Keepalive(keepalive.interval, keepalive.timeout, without_calls=without_calls)
         self._age = ConnectionAge(settings.life, born=born, chance=chance)
-        self._peer_timeouts = PeerTimeouts(wire, settings.patience, born=born)
+        self._peer_timeouts = PeerTimeouts(wire, settings.patience, born=born, budget=stalls)
+        self.delivery = delivery
+        self._stalls = stalls
+        self._user_timeout = keepalive.timeout if keepalive.interval < _NEVER and delivery.is_tcp else _NEVER
+        self._transfer_at = self._pinged_at = -_NEVER
+        self._drain_began = _NEVER
+        self._is_hurried = wire.client
         self._idle_since: float | None = born
         self._drain_due = _NEVER
         self._end_due = _NEVER
-        self._stall = settings.patience.stall
+        self._patience = settings.patience
         self._writes = 0
         self._writing_since = born
         self._nudged: Wakeup | None = None
@@ -96,9 +127,9 @@ class ConnectionTimers:
             if anyio.current_time() >= due:
                 await self._catch_up()
             self._was_nudged = False
-            due = self.act(anyio.current_time())
+            due = self._due_at = self.act(anyio.current_time())
             if self.dormant and self._connection.lives and not self._was_nudged and here.call_at is not None:
-                self._due_at, self._is_resting = due, True
+                self._is_resting = True
                 self._alarm = here.call_at(due, self.nudge) if due < _NEVER else None
                 self._connection.rest()
                 return
@@ -135,6 +166,24 @@ class ConnectionTimers:
             self._alarm.cancel()
             self._alarm = None
 
+    def close(self) -> None:
+        """Stop for good, because the connection has closed."""
+        self.stop()
+        self._stalls.release(self)
+        self._stalls.release(self._peer_timeouts)
+
+    def hurry(self) -> None:
+        """Stop waiting for responses to be delivered, because a grace period has ended."""
+        if not self._is_hurried:
+            self._is_hurried = True
+            self.nudge()
+
+    def on_transfer(self, now: float) -> None:
+        """Note that data arrives in bulk, so that a reader may fall behind."""
+        self._transfer_at = now
+        if self._due_at is not None and self._due_at > now + 2 * _MIN_POLL:
+            self.nudge()
+
     def on_idle(self) -> None:
         """Record when the last call ended, which may be long after the last read or timer check."""
         try:
@@ -144,38 +193,52 @@ class ConnectionTimers:
 
     def act(self, now: float) -> float:
         """Perform whatever is due at ``now``, and return the next due time."""
-        connection = self._connection
+        connection, delivery, writer = self._connection, self.delivery, self._connection.writer
+        has_advanced = delivery.sample(now)
+        # On a dormant connection, the current write started after it woke.
+        if has_advanced or writer.idle or writer.writes != self._writes or self.dormant:
+            self._writes, self._writing_since = writer.writes, now
+        is_silent = now >= self._wire.guard.now + _DORMANT_AFTER
+        delivery.limit(self._user_timeout, now, is_quiet=is_silent)
         if not connection.lives:
             return self._finish(now)
         calls = connection.open_streams > 0
         self._idle_since = None if calls else self._last_call_at
-        if self.dormant:
-            self._writing_since = now  # the current write started after the connection woke
-        connection.dispatch(self._peer_timeouts.check(now))
+        if confirm_reading(self._wire) or (has_advanced and delivery.backlog > _LAST_FRAMES):
+            self._transfer_at = now
+        timeouts = self._peer_timeouts
+        connection.dispatch(timeouts.check(now, moved_at=delivery.moved_at, is_reachable=delivery.is_reachable))
+        if timeouts.wants_ping(now) and self._pinged_at <= self._wire.guard.now:
+            self._pinged_at = now
+            self._wire.ping(_STALL_PING)
         self._keep_alive(now, calls=calls)
         self._check_age(now)
         self._watch_writer(now)
         self._finish_drain(now)
         connection.flush()
-        quiet = connection.writer.idle and self._peer_timeouts.quiet
-        self.dormant = quiet and now >= self._wire.guard.now + _DORMANT_AFTER
+        self.dormant = is_silent and writer.idle and timeouts.quiet and delivery.backlog <= _LAST_FRAMES
         return self._due(now, calls=calls)
 
     def _due(self, now: float, *, calls: bool) -> float:
         if not self._connection.lives:
             return _NEVER
+        poll = max(_MIN_POLL, min(now - self._transfer_at, self._user_timeout) / 2)
         return min(
             # A call that starts now needs a ping one keepalive interval later.
-            _NEVER if self.dormant else min(self._peer_timeouts.due(now), now + self._keepalive.interval),
-            self._keepalive.due(self._wire.guard.now, calls=calls),
+            _NEVER if self.dormant else min(self._peer_timeouts.due(now), now + min(poll, self._keepalive.interval)),
+            self._keepalive.due(self._alive_at, calls=calls),
             # With open calls, the idle time starts now at the earliest.
             self._age.due(now if self._idle_since is None else self._idle_since),
             self._drain_due,
         )
 
+    @property
+    def _alive_at(self) -> float:
+        return max(self._wire.guard.now, self.delivery.moved_at)
+
     def _keep_alive(self, now: float, *, calls: bool) -> None:
         keepalive = self._keepalive
-        match keepalive.act(now, self._wire.guard.now, calls=calls):
+        match keepalive.act(now, self._alive_at, calls=calls):
             case KeepaliveAction.PING:
                 self._wire.ping(_KEEPALIVE_PING)
                 self._wire.counters.keepalives += 1
@@ -198,21 +261,40 @@ class ConnectionTimers:
 
     def _watch_writer(self, now: float) -> None:
         """Close the connection if the peer stops reading the socket, whatever its windows (CVE-2019-9511)."""
-        writer = self._connection.writer
         # Keepalive misses this case: such a peer may keep sending.
-        if writer.idle or writer.writes != self._writes:
-            self._writes, self._writing_since = writer.writes, now
-        elif now >= self._writing_since + self._stall:
-            self._connection.give_up(f"the peer read nothing for {self._stall:g} s", b"slow_reader")
+        stall, delivery = self._patience.stall, self.delivery
+        if now < self._writing_since + stall:
+            self._stalls.release(self)
+            return
+        size = delivery.backlog + self._wire.outbox.data_size
+        if not (delivery.is_reachable and self._stalls.spares(self, size, self._patience)):
+            self._connection.give_up(f"the peer read nothing for {stall:g} s", b"slow_reader")
 
     def _finish(self, now: float) -> float:
-        """Bound the time for flushing a closing connection, and return that deadline."""
+        """Bound the time for flushing a closing connection, and return when to check again."""
         if self._end_due == _NEVER:
             self._end_due = now + _FLUSH
-        elif now >= self._end_due:
-            self._connection.abort()
-            return _NEVER
-        return self._end_due
+        if now < self._end_due:
+            return self._end_due
+        if self._is_delivering(now):
+            return now + _LINGER
+        self._connection.abort()
+        return _NEVER
+
+    def _is_delivering(self, now: float) -> bool:
+        """Return whether the last responses of a drain are still on their way, within the grace period.
+
+        A closed socket would answer the client's next WINDOW_UPDATE with a TCP reset, and discard them.
+        """
+        if self._is_hurried or self._connection.error is not None:
+            return False
+        if (retirement := self._age.act(now, None)) is not None and retirement.abort:
+            return False
+        # Credit also shows the progress of data that a proxy has buffered.
+        credited_at = self._wire.guard.credited_at
+        if credited_at > self._drain_began and now < credited_at + _DELIVERY:
+            return True
+        return self.delivery.backlog > _LAST_FRAMES and now < self._writing_since + _DELIVERY
 
     def on_written(self) -> None:
         """Start the linger period: everything is written, and only the peer's close is outstanding."""
@@ -220,13 +302,18 @@ class ConnectionTimers:
         self.nudge()
 
     def _finish_drain(self, now: float) -> None:
+        self._drain_due, guard = _NEVER, self._wire.guard
+        if self._wire.goaway_sent is not None:
+            self._drain_began = min(self._drain_began, now)
         if not self._wire.drain_announced:
-            self._drain_due = _NEVER
-        elif self._drain_due == _NEVER:
-            self._drain_due = now + _DRAIN_ACK_TIMEOUT
-        # A client that never acknowledges the PING must not block the drain. Its calls in flight have arrived by now.
-        elif now >= self._drain_due:
-            self._drain_due = _NEVER
+            return
+        # A client that never acknowledges the PING must not block the drain. Once no transfer delays them, its calls in
+        # flight have arrived.
+        moved_at = max(self._drain_began, guard.data_at, guard.credited_at, self.delivery.moved_at)
+        due = min(moved_at + _DRAIN_ACK_TIMEOUT, self._drain_began + _MAX_DRAIN_ACK)
+        if now < due:
+            self._drain_due = due
+        else:
             self._wire.finish_drain()
 
     def on_ping_acknowledged(self, opaque: bytes, now: float) -> None:

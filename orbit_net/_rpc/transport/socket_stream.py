@@ -146,7 +146,7 @@ class SocketStream(abc.ByteStream):
         self._closed = False
         self._is_full = False
         self._read_size = _CHUNK
-        self._received = self._sent = 0
+        self._received = self._sent = self._taken = 0
         self._unsent: list[bytes | memoryview] = []
         self._read_waiter = read_waiter(connected)
         proactor = running_proactor()
@@ -212,6 +212,7 @@ class SocketStream(abc.ByteStream):
     def _advance(self, size: int) -> None:
         """Drop ``size`` sent bytes from the buffer."""
         self._sent += size
+        self._taken += size
         unsent, count = self._unsent, 0
         for piece in unsent:
             if len(piece) > size:
@@ -247,6 +248,10 @@ class SocketStream(abc.ByteStream):
         """Send all of ``item``."""
         if not self.send_now((item,)) or self._sent >= _YIELD_AFTER:
             await self.flush()
+
+    def _socket_state(self) -> tuple[socket, int, int]:
+        """Return the socket, how many bytes it has taken in all, and how many wait for it."""
+        return self._socket, self._taken, sum(map(len, self._unsent))
 
     def _lost(self, error: OSError) -> Exception:
         return anyio.ClosedResourceError() if self._closed else anyio.BrokenResourceError(str(error))

@@ -199,6 +199,7 @@ class TlsStream(ByteStream):
         if isinstance(transport, SocketStream):
             self._socket = transport
             self.send_now = self._send_now
+            self._socket_state = transport._socket_state  # noqa: SLF001 - not part of the public class
 
     # --- the handshake ---
 

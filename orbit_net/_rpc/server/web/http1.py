@@ -26,6 +26,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.http2.connection_age import ConnectionAge
 from orbit_net._rpc.server.web.dispatcher import HttpError
 from orbit_net._rpc.server.web.exchange import BufferedExchange, Request, is_host
+from orbit_net._rpc.transport.delivery import Delivery
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
@@ -205,6 +206,8 @@ class Http1Connection:
         self.corked = self.draining = False
         self._settings = settings = context.settings
         self._timers = context.timers
+        self._stalls = context.stalls
+        self._delivery: Delivery | None = None
         self._dispatcher = dispatcher
         self._submit = submit
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=settings.max_header_list)
@@ -244,6 +247,7 @@ class Http1Connection:
                 _log.exception("internal error in %r", self)
         finally:
             self._abort(None)
+            self._stalls.release(self)
             if self._timer is not None:
                 self._timers.cancel(self._timer)
             await close_stream(self.transport, _CLOSE_TIMEOUT)
@@ -555,7 +559,7 @@ class Http1Connection:
     def expire(self) -> None:
         """Act on the deadlines that have passed. Polled, so that no request has to start a timer."""
         now, exchange, patience = self._timers.now(), self._exchange, self._settings.patience
-        if now >= self._close_due or now >= self._write_due:
+        if now >= self._close_due or self._has_stalled(now):
             self._abort(f"the peer read nothing for {patience.stall:g} s")
             return
         if now >= min(self._first_due, self._read_due) and not self._writing:
@@ -572,6 +576,19 @@ class Http1Connection:
                 self.drain()
         self._arm(now)
 
+    def _has_stalled(self, now: float) -> bool:
+        """Return whether to abandon a blocked write. A socket takes more only after much of its buffer was read."""
+        self._stalls.release(self)
+        if self._write_due == inf:
+            return False
+        patience = self._settings.patience
+        delivery = self._delivery = self._delivery or Delivery(self.transport)
+        if delivery.sample(now):
+            self._write_due = now + patience.stall
+        if now < self._write_due:
+            return False
+        return not (delivery.is_reachable and self._stalls.spares(self, delivery.backlog + self.queued, patience))
+
     def _arm(self, now: float) -> None:
         if self._timer is not None:
             self._timers.cancel(self._timer)
@@ -580,7 +597,9 @@ class Http1Connection:
         patience = self._settings.patience
         reading = inf if self._writing else min(self._first_due, self._read_due)
         poll = now + min(patience.frame, patience.stall, self._max_idle)
-        due = min(poll, reading, self._write_due, self._close_due, self._age.due(None))
+        due = min(
+            poll, reading, self._write_due if self._write_due > now else inf, self._close_due, self._age.due(None)
+        )
         self._timer = self._timers.add(due, self) if due < inf else None
 
     def __repr__(self) -> str:

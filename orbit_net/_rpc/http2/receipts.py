@@ -1,0 +1,40 @@
+"""WINDOW_UPDATE frames whose purpose is to show the sender that a slow transfer is moving. Sans-IO.
+
+Flow control returns credit in large steps, and grants a large message its window in advance. Without these frames, a
+sender on a slow link or with a slow reader would receive nothing for minutes, and its timers would end the transfer.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._rpc.http2.frames import window_update_frame
+from orbit_net._rpc.http2.stream import DONE
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.http2.connection import H2Connection
+    from orbit_net._rpc.http2.receive_window import ReceiveWindow
+
+RECEIPT_BYTES: Final = 4_096
+RECEIPT_INTERVAL: Final = 0.5
+"""A receipt is due when that many bytes have arrived over at least this many seconds, and nothing was written."""
+
+
+def confirm_arrival(wire: H2Connection) -> None:
+    """Lend the connection one byte. Unlike a PING, that is within every peer's policy."""
+    _grant(wire, 0, wire.window, 1)
+
+
+def confirm_reading(wire: H2Connection) -> bool:
+    """Announce the credit of the readers that are behind, if its lack blocks the sender. Return whether any was."""
+    behind = [stream for stream in wire.streams.values() if stream.unread and stream.receive_phase is not DONE]
+    windows = [(0, wire.window), *[(stream.id, stream.receive_window) for stream in behind]] if behind else []
+    closed = [(stream_id, window) for stream_id, window in windows if window.available <= 0 < window.owed]
+    for stream_id, window in closed:
+        _grant(wire, stream_id, window, window.owed)
+    return bool(closed)
+
+
+def _grant(wire: H2Connection, stream_id: int, window: ReceiveWindow, size: int) -> None:
+    if increment := window.lend(window.available + size):
+        wire.outbox.control(window_update_frame(stream_id, increment))

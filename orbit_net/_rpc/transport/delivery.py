@@ -1,0 +1,108 @@
+"""The progress of written bytes towards the peer, by which timers distinguish a slow link from a dead one.
+
+Linux and macOS report what TCP has acknowledged. Elsewhere, bytes count as delivered once the socket has taken them. Of
+a custom byte stream nothing is known.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import sys
+from contextlib import suppress
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._rpc.transport.socket import tune
+
+if TYPE_CHECKING:
+    from anyio.abc import ByteStream
+
+if sys.platform == "linux":
+    from fcntl import ioctl
+    from termios import TIOCOUTQ
+
+_SO_NWRITE: Final = 0x1024
+_TCP_INFO: Final = struct.Struct("2xBB20xI")
+"""From Linux's ``tcp_info``: consecutive retransmissions, unanswered probes, and segments in flight."""
+_MIN_SPAN: Final = 0.2
+"""Seconds that bytes must stay undelivered to count as a queue."""
+
+
+class Delivery:
+    """Samples the send queue of one byte stream, if it is a :class:`SocketStream` or TLS over one.
+
+    Attributes:
+        delivered: The bytes that have reached the peer's host.
+        backlog: The bytes that were written and have not.
+        moved_at: When a queue was last seen to advance. Bytes that are delivered without queueing do not count, since
+            the host of a hung process acknowledges those too.
+        is_reachable: Whether TCP watches the peer's host, and has no sign that it is gone.
+    """
+
+    __slots__ = (
+        "_in_flight",
+        "_mark",
+        "_raw",
+        "_socket_state",
+        "_user_timeout",
+        "backlog",
+        "delivered",
+        "is_reachable",
+        "moved_at",
+    )
+
+    def __init__(self, transport: ByteStream) -> None:
+        self._socket_state = getattr(transport, "_socket_state", None)
+        self._raw: socket.socket | None = None if self._socket_state is None else self._socket_state()[0]
+        self.delivered = self.backlog = self._in_flight = self._user_timeout = 0
+        self.moved_at = -inf
+        self.is_reachable = False
+        self._mark = (-inf, 0, 0)
+
+    @property
+    def is_tcp(self) -> bool:
+        """Whether the bytes go to a TCP socket."""
+        return self._raw is not None and self._raw.family in (socket.AF_INET, socket.AF_INET6)
+
+    def sample(self, now: float) -> bool:
+        """Update the attributes. Return whether bytes were delivered since the previous sample."""
+        if self._socket_state is None:
+            return False
+        raw, taken, unsent = self._socket_state()
+        queued, retries, self._in_flight = _send_queue(raw) if self.is_tcp else (0, 0, 0)
+        before, self.delivered = self.delivered, taken - queued
+        self.backlog, self.is_reachable = queued + unsent, retries < 3
+        marked_at, head, tail = self._mark
+        if now >= marked_at + _MIN_SPAN:
+            if head < self.delivered < tail:
+                self.moved_at = now
+            self._mark = (now, self.delivered, taken + unsent)
+        return self.delivered > before
+
+    def limit(self, timeout: float, now: float, *, is_quiet: bool) -> None:
+        """Set TCP_USER_TIMEOUT to ``timeout`` seconds (gRFC A18), or suspend it where it would drop a live peer.
+
+        Linux also applies it to a reader that keeps its TCP window closed or nearly so, and on a quiet connection it
+        replaces the count of keepalive probes, so that one lost probe would be fatal.
+        """
+        option = getattr(socket, "TCP_USER_TIMEOUT", None)
+        is_suspended = (not self._in_flight or now < self.moved_at + timeout / 2) if self.backlog else is_quiet
+        value = 0 if is_suspended or timeout == inf else min(max(1, round(timeout * 1000)), 2**31 - 1)
+        if value != self._user_timeout and option is not None and self._raw is not None and self.is_tcp:
+            self._user_timeout = value
+            tune(self._raw, socket.IPPROTO_TCP, option, value)
+
+
+def _send_queue(raw: socket.socket) -> tuple[int, int, int]:
+    """Return a TCP socket's unacknowledged bytes, unanswered retries, and segments in flight; 0 where unknown."""
+    with suppress(OSError, ValueError, struct.error):  # it is closed, or a sandbox lacks these calls
+        if sys.platform == "linux":
+            [queued] = struct.unpack("i", ioctl(raw.fileno(), TIOCOUTQ, bytes(4)))
+            if queued:
+                info = raw.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+                retransmissions, probes, in_flight = _TCP_INFO.unpack(info)
+                return queued, max(retransmissions, probes), in_flight
+        elif sys.platform == "darwin":
+            return raw.getsockopt(socket.SOL_SOCKET, _SO_NWRITE), 0, 0
+    return 0, 0, 0
