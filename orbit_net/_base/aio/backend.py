@@ -141,6 +141,16 @@ def running_loop() -> Any:
     return getattr(token, "native_token", token)
 
 
+def has_custom_resolver() -> bool:
+    """Return whether the running event loop resolves names itself, and not in the threads of the application's jobs."""
+    loop = running_loop()
+    if _is_asyncio(loop):
+        return getattr(loop.getaddrinfo, "__module__", None) != asyncio_module().BaseEventLoop.__module__
+    swap = trio_module().socket.set_custom_hostname_resolver  # trio has no getter
+    swap(resolver := swap(None))
+    return resolver is not None
+
+
 def is_main_task(interrupt_handler: object) -> bool:
     """Return whether the event loop runs until the current task ends, given the program's handler of SIGINT."""
     if not _is_asyncio(running_loop()):

@@ -2,14 +2,53 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from contextlib import suppress
+from contextvars import copy_context
+from threading import Thread
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio.to_thread
+from anyio.lowlevel import RunVar
+
+from orbit_net._base.aio.backend import loop_caller
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 Result = TypeVar("Result")
+
+_MAX_THREADS: Final = 64
+"""Threads of :func:`run_apart` that the tasks of one event loop wait for."""
+_slots: Final[RunVar[anyio.Semaphore]] = RunVar("slots")
+has_own_executor: Final[RunVar[bool]] = RunVar("has_own_executor", False)
+"""Whether the running event loop and its default executor are those of the blocking API."""
+
+
+async def run_apart(function: Callable[[], Result]) -> Result:
+    """Like :func:`run_blocking`, but never behind the application's jobs. A hung function does not delay the exit."""
+    done, call_soon = anyio.Event(), loop_caller()
+    results: list[Result] = []
+    errors: list[BaseException] = []
+
+    def run() -> None:
+        try:
+            results.append(function())
+        except BaseException as error:  # noqa: BLE001 - raised in the task
+            errors.append(error)
+        with suppress(RuntimeError):  # the event loop has closed
+            call_soon(done.set)
+
+    if _slots.get(None) is None:
+        _slots.set(anyio.Semaphore(_MAX_THREADS))
+    async with _slots.get():
+        try:
+            Thread(target=copy_context().run, args=(run,), name="orbit_net.connect", daemon=True).start()
+        except RuntimeError:  # Python 3.12 starts no thread in an atexit hook
+            run()
+        await done.wait()
+    if errors:
+        raise errors.pop()
+    return results[0]
 
 
 async def run_blocking(function: Callable[[], Result]) -> Result:

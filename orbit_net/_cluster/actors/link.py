@@ -26,6 +26,7 @@ from orbit_net._cluster.actors.pending_invocation import (
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.actors.wire_message import WireMessage, writer_for
 from orbit_net._rpc.client.interceptors import contained
+from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net.client import Channel
 from orbit_net.errors import (
     ConfigurationError,
@@ -335,6 +336,7 @@ class Link(Openable):
         known = Strangers() if strangers is None else strangers
         self._handshake = Handshake(source, peer, target, self.settings, known)
         self._options: dict[str, Any] = {"tls": tls, "interceptors": interceptors, "connector": connector}
+        self._hosts = KnownHosts()
         self._on_drained = on_drained
         self._random = random or Random()
         self._numbers = count(1)
@@ -462,6 +464,7 @@ class Link(Openable):
         with anyio.CancelScope() as scope:
             try:
                 async with Channel(self.target, settings=self.settings.channel_settings(), **self._options) as channel:
+                    channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
                     end = await self._one_stream(channel)
                     scope.cancel()  # a peer that does not read must not delay the next connection
             except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything

@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
     from orbit_net._rpc.client.call_counters import CallStats, Watcher
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
-    from orbit_net._rpc.client.dialer import Route
     from orbit_net._rpc.client.resolver.resolution import Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.retry.budget import HedgingStats
@@ -167,7 +166,9 @@ def transport_for(
                 return make(connectors.connector(address, endpoint.server_name, target))
         # Resolve again for each connection attempt, so that a reconnect finds a server that has moved.
         elif isinstance(resolver, DnsResolver):
-            return make(routes=partial(_routes, resolver, connectors, target), attempt_delay=balancing.attempt_delay)
+            return make(
+                routes=partial(connectors.resolve_routes, resolver, target), attempt_delay=balancing.attempt_delay
+            )
     # Imported lazily: the balancer is half of the client's code.
     from orbit_net._rpc.client.balancer.balancer import Balancer  # noqa: PLC0415
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings  # noqa: PLC0415
@@ -186,15 +187,6 @@ def transport_for(
         pool=pool,
         random=random,
     )
-
-
-async def _routes(resolver: DnsResolver, connectors: Connectors, target: str) -> list[Route]:
-    resolution = await resolver.resolve()
-    return [
-        (str(address), connectors.connector(address, endpoint.server_name, target))
-        for endpoint in resolution.endpoints
-        for address in endpoint.addresses
-    ]
 
 
 _CLOSE_GRACE: Final = 2.0
@@ -308,10 +300,11 @@ class Channel(compat.CallMaker, Openable):
         self._methods = self._method_table(server_name or resolver.authority, content_type)
         self._owner = TaskOwner("a channel")
         self._tasks: Tasks | None = None
+        self._connectors = Connectors(self.settings, self.tls, connector=connector, dial=dial, proxy=proxy, web=web)
         self.transport: Subchannel | Balancer = transport_for(
             self.target,
             resolver,
-            Connectors(self.settings, self.tls, connector=connector, dial=dial, proxy=proxy, web=web),
+            self._connectors,
             self.settings,
             plan=self._configure(None),
             configure=self._configure,

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_net._base.validation import instance
 from orbit_net._rpc.client.channel import Channel
 from orbit_net._rpc.client.interceptors import OutgoingCall
+from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.interceptor import compose
 from orbit_net._rpc.transport.credentials import Credentials
 from orbit_net._rpc.transport.tls import TlsConfig, tls_for
@@ -44,16 +45,19 @@ class ChannelFactory:
         self.interceptors = interceptors
         self._connector = connector
         self._options = options
+        self._hosts = KnownHosts()
 
     def make(self, target: str) -> Channel:
         """Return a new channel. Raises :class:`ConfigurationError` if ``target`` is invalid or conflicts with TLS."""
-        return Channel(
+        channel = Channel(
             target,
             tls=self.credentials(target),
             interceptors=self.interceptors,
             connector=self.connector(target),
             **self._options,
         )
+        channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
+        return channel
 
     def connector(self, target: str) -> Callable[[], Awaitable[ByteStream]] | None:
         """Return the connector for ``target``; None means a socket."""

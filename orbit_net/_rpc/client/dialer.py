@@ -14,9 +14,12 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.validation import shown
+from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.transport.connection import Connection
-from orbit_net._rpc.transport.connector import connect
+from orbit_net._rpc.transport.connector import connect_with
+from orbit_net._rpc.transport.freeze import FreezeGuard
 from orbit_net._rpc.transport.happy_eyeballs import race
+from orbit_net._rpc.transport.socket import lookup
 from orbit_net._rpc.transport.tunnel import tunnel_for
 from orbit_net.errors import ConnectError, NetworkError, OrbitError
 
@@ -27,11 +30,11 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
+    from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint, Resolver
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.client.stream import ClientConnection, Connector
     from orbit_net._rpc.client.web.endpoint import WebEndpoint
-    from orbit_net._rpc.transport.address import Address
+    from orbit_net._rpc.transport.address import Address, TcpAddress
     from orbit_net._rpc.transport.credentials import Credentials
 
 _log: Final = logging.getLogger("orbit_net.client")
@@ -40,7 +43,7 @@ _log: Final = logging.getLogger("orbit_net.client")
 class Connectors:
     """Builds the connectors of one channel from its ``connector``, ``dial``, ``proxy`` and TLS arguments."""
 
-    __slots__ = ("_connector", "_dial", "_proxy", "_settings", "_shared", "_tls", "_web")
+    __slots__ = ("_connector", "_dial", "_proxy", "_settings", "_shared", "_tls", "_web", "hosts")
 
     def __init__(
         self,
@@ -58,6 +61,7 @@ class Connectors:
         self._dial = dial
         self._proxy = proxy
         self._web = web
+        self.hosts = KnownHosts()
         # A custom connector's destination is unknown, so its connections are never shared with other channels.
         opener = dial if connector is None else object()
         self._shared = (opener, proxy, settings.wire(), settings.upkeep(), settings.connect_timeout, settings.backoff)
@@ -82,7 +86,19 @@ class Connectors:
             return partial(self._dial, address)
         limit, probes = self._settings.connect_timeout, self._settings.keepalive.tcp_time
         tunnel = tunnel_for(str(address), self._proxy, timeout=limit, tcp_keepalive=probes)
-        return tunnel or partial(connect, address, tcp_keepalive=probes)
+        return tunnel or partial(connect_with, self._lookup, address, probes)
+
+    async def _lookup(self, address: TcpAddress) -> list[TcpAddress]:
+        return await self.hosts.resolve(address, partial(lookup, address), self._settings.connect_timeout)
+
+    async def resolve_routes(self, resolver: Resolver, target: str) -> list[Route]:
+        """Resolve ``target``, and return a route to each of its addresses."""
+        resolution = await self.hosts.resolve(target, resolver.resolve, self._settings.connect_timeout)
+        return [
+            (str(address), self.connector(address, endpoint.server_name, target))
+            for endpoint in resolution.endpoints
+            for address in endpoint.addresses
+        ]
 
     def routes(self, endpoint: ResolvedEndpoint) -> list[Route]:
         """Return a route to each address of an endpoint."""
@@ -228,7 +244,12 @@ class Dialer:
     ) -> ClientConnection:
         """Connect, wait for the server's SETTINGS, and authenticate."""
         changed, settings = Signal(), self._settings
-        http2 = partial(Connection, client=True, settings=settings.wire(), upkeep=settings.upkeep(slower=slower))
+
+        def http2(transport: ByteStream) -> Connection:
+            made = Connection(transport, client=True, settings=settings.wire(), upkeep=settings.upkeep(slower=slower))
+            made._freeze = FreezeGuard(made.wire)  # noqa: SLF001 - not part of the public class
+            return made
+
         connection: ClientConnection
         if isinstance(connector, _WebConnector):
             connection = await connector.web.open(connector, http2)

@@ -1,4 +1,4 @@
-"""The error text and the log line for calls that time out because all HTTP/2 streams to their server are in use."""
+"""The error texts and the log line for calls that time out before they get a stream."""
 
 from __future__ import annotations
 
@@ -21,6 +21,11 @@ _log: Final = logging.getLogger("orbit_net.client")
 def is_http1_pool(connection: ClientConnection) -> bool:
     """Return whether ``connection`` stands for several HTTP/1.1 connections, whose number the client limits."""
     return getattr(connection, "is_pool", False)
+
+
+def still_waiting(name: str, *, is_resolving: bool) -> str:
+    """Return the text for a call that has timed out before the connection attempt had an outcome."""
+    return f"the channel was still {'resolving' if is_resolving else 'connecting to'} {name}"
 
 
 class StreamShortage:

@@ -28,8 +28,9 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.dialer import ClosedBeforeUse, Dialer
-from orbit_net._rpc.client.stream_shortage import StreamShortage, is_http1_pool
+from orbit_net._rpc.client.stream_shortage import StreamShortage, is_http1_pool, still_waiting
 from orbit_net._rpc.http2 import Counters
+from orbit_net._rpc.transport.freeze import is_catching_up
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 
 if TYPE_CHECKING:
@@ -83,6 +84,7 @@ class Subchannel:
         "_ended",
         "_extra",
         "_failures",
+        "_is_resolving",
         "_max_connections",
         "_name",
         "_on_capacity",
@@ -138,6 +140,7 @@ class Subchannel:
         self._settings = settings
         self._dialer = Dialer(name, settings, attempt_delay)
         self._slower = 1
+        self._is_resolving = False
         self._random = random
         self._failures = 0
         self._tasks: Tasks | None = None
@@ -245,6 +248,10 @@ class Subchannel:
         return (self,)
 
     @property
+    def _is_catching_up(self) -> bool:
+        return any(map(is_catching_up, self._usable_connections))
+
+    @property
     def _closed(self) -> bool:
         return self.state is Connectivity.SHUTDOWN
 
@@ -292,9 +299,13 @@ class Subchannel:
         self._queue.pop(call, None)
 
     def _report_timeout(self, call: PendingCall) -> str | None:
-        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
-        if self._current is None or call not in self._queue:
+        """Return what ``call``, which has timed out, was waiting for. A shortage of streams is also logged."""
+        if call not in self._queue or self.last_error is not None:
             return None
+        if self._current is None:
+            return still_waiting(self._name, is_resolving=self._is_resolving)
+        if self._is_catching_up:
+            return f"the channel was still checking its connection to {self._name} after a pause"
         if self._shortage is None:
             self._shortage = StreamShortage(self._name, "ChannelSettings.max_connections_per_subchannel")
         return self._shortage.report(self._usable_connections, self._max_connections, self._scaling_error)
@@ -323,6 +334,8 @@ class Subchannel:
 
         ``BackoffPolicy.on_demand`` sets how much of the delay must still elapse.
         """
+        if self._backoff is not None and self._backoff.deadline < anyio.current_time():  # the process was frozen
+            return self._shorten_backoff(0.0)
         return self._settings.backoff.on_demand is not None and self._shorten_backoff(self._backoff_earliest)
 
     def connect_now(self) -> None:
@@ -343,7 +356,7 @@ class Subchannel:
 
     def _connect(self) -> None:
         assert self._tasks is not None
-        self.rested = False
+        self.rested, self._is_resolving = False, self.routes is not None
         self.state = Connectivity.CONNECTING
         self._tasks.start_soon(self._attempts)
 
@@ -387,8 +400,10 @@ class Subchannel:
         assert self._tasks is not None
         try:
             if self.routes is not None:
+                self._is_resolving = True
                 with anyio.fail_after(self._settings.connect_timeout):
                     routes = await self.routes()
+                self._is_resolving = False
             else:
                 assert self._connector is not None
                 routes = [("", self._connector)]
@@ -489,7 +504,7 @@ class Subchannel:
         current = self._current
         if current is None or not self._queue or 1 + len(self._extra) >= self._max_connections:
             return False
-        return not is_http1_pool(current)
+        return not (is_http1_pool(current) or self._is_catching_up)
 
     def _scale(self) -> None:
         """Start opening further connections if calls are queued, the limit allows it, and no attempt is pending."""

@@ -89,7 +89,7 @@ class StreamSource(Protocol[Pending]):
         """Remove ``call`` from the queue, if it is there."""
 
     def _report_timeout(self, call: Pending) -> str | None:
-        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+        """Return what ``call``, which has timed out, was waiting for. A shortage of streams is also logged."""
 
 
 ClientTransport = StreamSource[PendingCall]

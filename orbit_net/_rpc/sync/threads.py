@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_asyncio, running_loop
+from orbit_net._base.aio.threads import has_own_executor
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 
 if TYPE_CHECKING:
@@ -130,6 +131,7 @@ class Threads:
 
         async def with_executor() -> None:
             running_loop().set_default_executor(_Executor(self._start, self._helpers, self.get_ident))
+            has_own_executor.set(True)
             await main()
 
         if not self._green:
@@ -217,8 +219,10 @@ class _Executor(ThreadPoolExecutor):
         """Run the job in another thread, or in this one if none can be started."""
         future: Future[Any] = Future()
         with self._lock:
-            self._jobs.append((future, partial(function, *args, **options)))
-            if self._workers == _MAX_WORKERS:
+            # A lookup does not wait behind the jobs of interceptors and handlers.
+            is_lookup = function is socket.getaddrinfo
+            self._jobs.insert(0 if is_lookup else len(self._jobs), (future, partial(function, *args, **options)))
+            if self._workers >= (2 * _MAX_WORKERS if is_lookup else _MAX_WORKERS):
                 return future
             self._workers += 1
         try:
@@ -232,7 +236,8 @@ class _Executor(ThreadPoolExecutor):
         self._helpers.add(ident)
         while True:
             with self._lock:
-                if not self._jobs:
+                is_extra = self._workers > _MAX_WORKERS
+                if not self._jobs or (is_extra and self._jobs[0][1].func is not socket.getaddrinfo):
                     self._workers -= 1
                     break
                 future, job = self._jobs.popleft()

@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import Event
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.hpack import HeaderTemplate
+    from orbit_net._rpc.transport.freeze import FreezeGuard
 
 _log = logging.getLogger("orbit_net.net")
 
@@ -243,6 +244,7 @@ class Connection:
         self.dispatch = dispatcher.dispatch
         self._timer_settings = upkeep or _NO_TIMEOUTS
         self._stalls: StallBudget | None = None
+        self._freeze: FreezeGuard | None = None
         self._jitter = chance
         self._began = began
         self._timers: ConnectionTimers | None = None
@@ -337,7 +339,13 @@ class Connection:
     @property
     def can_open(self) -> bool:
         """Whether a new HTTP/2 stream can be opened on this connection now."""
-        return not (self.closed or self._ending or self._is_cancelled()) and self._state.can_open
+        if self.closed or self._ending or self._is_cancelled() or not self._state.can_open:
+            return False
+        return self._freeze is None or self._timers is None or self._freeze.admits(self._timers)
+
+    @property
+    def _is_catching_up(self) -> bool:
+        return self._timers is not None and self._timers.is_catching_up
 
     async def wait_closed(self) -> None:
         """Wait until the connection has ended. Its byte stream may still be closing."""
@@ -521,6 +529,11 @@ class Connection:
         self.abort()
 
     # --- called by the timers and the dispatcher ---
+
+    @property
+    def _delivered_at(self) -> float:
+        """When the peer was last seen to take our data, by its credit or by TCP."""
+        return max(self.wire.guard.credited_at, -inf if self._timers is None else self._timers.delivery.moved_at)
 
     def _has_transfer(self, since: float) -> bool:
         """Return whether DATA or credit has arrived after ``since``, or data waits for the reader at either end."""

@@ -49,6 +49,8 @@ _LINGER: Final = 1.0
 """Seconds that a closing connection keeps reading. Closing with unread data would send a TCP reset."""
 _DORMANT_AFTER: Final = 5.0
 """Seconds without calls or traffic after which a connection becomes dormant."""
+_FROZEN: Final = 1.0
+"""Seconds by which the timers must be late for the process to count as having been frozen."""
 _NEVER: Final = float("inf")
 
 
@@ -72,6 +74,7 @@ class ConnectionTimers:
     While ``dormant``, no peer timeout is pending and only age and keepalive are due, so the connection must call
     :meth:`nudge` on the next call or read. On asyncio a dormant connection also stops its timer and writer tasks, which
     saves a fifth of its memory. If ``counts_idle`` is set, it must call :meth:`on_idle` when its last call ends.
+    While ``is_catching_up``, a channel starts no call on it.
     """
 
     def __init__(
@@ -86,7 +89,7 @@ class ConnectionTimers:
     ) -> None:
         wire, keepalive = connection.wire, settings.keepalive
         without_calls = not wire.client or bool(keepalive.permit_without_calls)
-        self.dormant = False
+        self.dormant = self.is_catching_up = False
         self.counts_idle = settings.life.max_idle is not None
         self._last_call_at = born
         self._connection = connection
@@ -97,7 +100,7 @@ class ConnectionTimers:
         self.delivery = delivery
         self._stalls = stalls
         self._user_timeout = keepalive.timeout if keepalive.interval < _NEVER and delivery.is_tcp else _NEVER
-        self._transfer_at = self._pinged_at = -_NEVER
+        self._transfer_at = self._pinged_at = self._late_ping_at = -_NEVER
         self._drain_began = _NEVER
         self._is_hurried = wire.client
         self._idle_since: float | None = born
@@ -124,10 +127,13 @@ class ConnectionTimers:
         while True:
             # Create the event first: act() itself may cause a nudge, when it ends a stream and a queued call opens one.
             nudged = self._nudged = new_wakeup()
-            if anyio.current_time() >= due:
+            if self.is_catching_up or anyio.current_time() >= due:
                 await self._catch_up()
             self._was_nudged = False
             due = self._due_at = self.act(anyio.current_time())
+            if self.is_catching_up and self._alive_at >= self._late_ping_at:
+                self.is_catching_up = False
+                self._connection.notify_owner()
             if self.dormant and self._connection.lives and not self._was_nudged and here.call_at is not None:
                 self._is_resting = True
                 self._alarm = here.call_at(due, self.nudge) if due < _NEVER else None
@@ -149,6 +155,22 @@ class ConnectionTimers:
             quiet = quiet + 1 if (guard.now, writer.writes) == before else 0
             if quiet == _QUIET_ITERATIONS:
                 return
+
+    def lateness(self, now: float) -> float:
+        """Return the seconds since the timers fell due; negative if they have not."""
+        return -_NEVER if self._due_at is None else now - self._due_at
+
+    def add_suspension(self, seconds: float) -> None:
+        """Count time that the event loop's clock has missed towards the idle timeout and keepalive."""
+        self._last_call_at -= seconds
+        self._wire.guard.now -= seconds
+        if self._due_at is not None:
+            self._due_at -= seconds
+
+    def catch_up_soon(self) -> None:
+        """Set ``is_catching_up`` until pending input and due timers have taken effect."""
+        self.is_catching_up = True
+        self.nudge()
 
     def nudge(self) -> None:
         """Check the timers now, because the connection's state has changed."""
@@ -242,6 +264,9 @@ class ConnectionTimers:
             case KeepaliveAction.PING:
                 self._wire.ping(_KEEPALIVE_PING)
                 self._wire.counters.keepalives += 1
+                # Without its pings, a NAT may have dropped the connection. New calls wait for the response.
+                if self._wire.client and self.lateness(now) >= _FROZEN:
+                    self.is_catching_up, self._late_ping_at = True, now
             case KeepaliveAction.CLOSE:
                 self._connection.give_up(
                     f"keepalive: the peer did not answer a ping within {keepalive.timeout:g} s", b"keepalive_timeout"

@@ -21,7 +21,11 @@ from orbit_net._rpc.transport.socket_stream import SocketStream
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from orbit_net._rpc.transport.address import Address
+
+    Lookup = Callable[[TcpAddress], Awaitable[list[TcpAddress]]]
 
 
 _DELAY: Final = 0.25
@@ -36,22 +40,27 @@ async def connect(address: Address, *, tcp_keepalive: float | None = None) -> So
     A host name is resolved, and its addresses are raced (RFC 8305). ``tcp_keepalive`` is as for
     :func:`~orbit_net.net.prepare_socket`. Cancellation closes any socket that was opened.
     """
+    return await connect_with(lookup, address, tcp_keepalive)
+
+
+async def connect_with(find: Lookup, address: Address, tcp_keepalive: float | None) -> SocketStream:
+    """Like :func:`connect`, with ``find`` to resolve a host name."""
     try:
         need_sockets(address)
         if isinstance(address, UnixAddress):
             return SocketStream(await _open(_socket.AF_UNIX, address.path, tcp_keepalive))
-        return SocketStream(await _connect_tcp(address, tcp_keepalive))
+        return SocketStream(await _connect_tcp(find, address, tcp_keepalive))
     except ConnectError:  # already has the full message
         raise
     except (OSError, ValueError) as error:  # ValueError: an invalid path
         raise ConnectError(f"cannot connect to {address}: {error}") from error
 
 
-async def _connect_tcp(address: TcpAddress, tcp_keepalive: float | None) -> _socket.socket:
+async def _connect_tcp(find: Lookup, address: TcpAddress, tcp_keepalive: float | None) -> _socket.socket:
     family = _family(address.host)
     if family is not None:
         return await _open(family, (address.host, address.port), tcp_keepalive)
-    found = [(one.host, one.port) for one in interleave(await lookup(address)) if isinstance(one, TcpAddress)]
+    found = [(one.host, one.port) for one in interleave(await find(address)) if isinstance(one, TcpAddress)]
     attempts = [partial(_open, _family(host) or _socket.AF_INET6, (host, port), tcp_keepalive) for host, port in found]
     if len(attempts) == 1:
         return await attempts[0]()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self
 import anyio
 from anyio.streams.tls import TLSAttribute
 
-from orbit_net._base.aio.threads import run_blocking
+from orbit_net._base.aio.threads import run_apart, run_blocking
 from orbit_net._base.fork import reset_in_child
 from orbit_net._base.permissions import warn_of_readers
 from orbit_net._base.public import set_module
@@ -350,7 +350,7 @@ class Credentials:
         known = self._variants.get(key)
         if known is None or known[0] is not context:
             try:
-                variant = await run_blocking(self._build)
+                variant = await run_apart(self._build)
             except ConfigurationError as error:
                 if known is None:
                     raise ConnectError(f"no TLS connection to {target}: {error}") from error

@@ -33,6 +33,7 @@ class Delivery:
     """Samples the send queue of one byte stream, if it is a :class:`SocketStream` or TLS over one.
 
     Attributes:
+        raw: The socket, or None.
         delivered: The bytes that have reached the peer's host.
         backlog: The bytes that were written and have not.
         moved_at: When a queue was last seen to advance. Bytes that are delivered without queueing do not count, since
@@ -43,18 +44,18 @@ class Delivery:
     __slots__ = (
         "_in_flight",
         "_mark",
-        "_raw",
         "_socket_state",
         "_user_timeout",
         "backlog",
         "delivered",
         "is_reachable",
         "moved_at",
+        "raw",
     )
 
     def __init__(self, transport: ByteStream) -> None:
         self._socket_state = getattr(transport, "_socket_state", None)
-        self._raw: socket.socket | None = None if self._socket_state is None else self._socket_state()[0]
+        self.raw: socket.socket | None = None if self._socket_state is None else self._socket_state()[0]
         self.delivered = self.backlog = self._in_flight = self._user_timeout = 0
         self.moved_at = -inf
         self.is_reachable = False
@@ -63,7 +64,7 @@ class Delivery:
     @property
     def is_tcp(self) -> bool:
         """Whether the bytes go to a TCP socket."""
-        return self._raw is not None and self._raw.family in (socket.AF_INET, socket.AF_INET6)
+        return self.raw is not None and self.raw.family in (socket.AF_INET, socket.AF_INET6)
 
     def sample(self, now: float) -> bool:
         """Update the attributes. Return whether bytes were delivered since the previous sample."""
@@ -89,9 +90,9 @@ class Delivery:
         option = getattr(socket, "TCP_USER_TIMEOUT", None)
         is_suspended = (not self._in_flight or now < self.moved_at + timeout / 2) if self.backlog else is_quiet
         value = 0 if is_suspended or timeout == inf else min(max(1, round(timeout * 1000)), 2**31 - 1)
-        if value != self._user_timeout and option is not None and self._raw is not None and self.is_tcp:
+        if value != self._user_timeout and option is not None and self.raw is not None and self.is_tcp:
             self._user_timeout = value
-            tune(self._raw, socket.IPPROTO_TCP, option, value)
+            tune(self.raw, socket.IPPROTO_TCP, option, value)
 
 
 def _send_queue(raw: socket.socket) -> tuple[int, int, int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import socket as _socket
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -12,12 +13,14 @@ import anyio
 from anyio.abc import SocketAttribute, SocketListener
 from anyio.streams.tls import TLSAttribute
 
-from orbit_net._base.aio.threads import run_blocking
+from orbit_net._base.aio.backend import has_custom_resolver
+from orbit_net._base.aio.threads import has_own_executor, run_apart
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
 from orbit_net._rpc.transport.certificate import Certificate
 from orbit_net._rpc.transport.loss import LOST
+from orbit_net._rpc.transport.socket_stream import anyio_address
 from orbit_net._rpc.transport.unix_listener import listen_unix
 from orbit_net.errors import ConfigurationError, ConnectError
 
@@ -163,14 +166,17 @@ async def lookup(address: TcpAddress) -> list[TcpAddress]:
             return await lookup(TcpAddress("localhost", address.port))
         raise ConnectError(f"cannot connect to {address}: {error}") from error
     # Already sorted by RFC 6724. The caller interleaves the families.
-    return [TcpAddress(str(host), int(port)) for *_, (host, port, *_) in found]
+    # Without IPv6 support, Python gives the number of the family in place of the host.
+    return [TcpAddress(*anyio_address(one)) for *_, one in found if isinstance(one[0], str)]
 
 
 async def _address_info(address: TcpAddress) -> Sequence[Any]:
-    try:
-        return await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
-    except RuntimeError:  # asyncio's executor rejects jobs once the main thread has ended
-        return await run_blocking(lambda: _socket.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM))
+    # The standard library has only IDNA 2003, which maps some names to other hosts than anyio does.
+    if has_own_executor.get() or has_custom_resolver() or not address.host.isascii():
+        with suppress(RuntimeError):  # asyncio's executor rejects jobs once the main thread has ended
+            return await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
+    host = address.host.encode() if address.host.isascii() else address.host
+    return await run_apart(lambda: _socket.getaddrinfo(host, address.port, 0, _socket.SOCK_STREAM, 0, 0))
 
 
 def _reason(error: OSError) -> str:

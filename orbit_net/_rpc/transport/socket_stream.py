@@ -122,7 +122,7 @@ _MAX_PARTS: Final = 64
 _SCATTERS: Final = hasattr(_socket.socket, "sendmsg")
 
 
-def _anyio_address(address: Any) -> Any:
+def anyio_address(address: Any) -> Any:
     """Return an IPv6 address as anyio does: a host, with its scope if it has one, and a port."""
     if not isinstance(address, tuple) or len(address) != 4:
         return address
@@ -279,12 +279,12 @@ class SocketStream(abc.ByteStream):
         found: dict[Any, Callable[[], Any]] = {
             keys.family: lambda: raw.family,
             keys.raw_socket: lambda: raw,
-            keys.local_address: lambda: _anyio_address(raw.getsockname()),
+            keys.local_address: lambda: anyio_address(raw.getsockname()),
         }
         if has_port:
             found[keys.local_port] = lambda: raw.getsockname()[1]
         with suppress(OSError):  # not connected any more
-            peer = _anyio_address(raw.getpeername())
+            peer = anyio_address(raw.getpeername())
             found[keys.remote_address] = lambda: peer
             if has_port:
                 found[keys.remote_port] = lambda: peer[1]

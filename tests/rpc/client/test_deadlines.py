@@ -152,7 +152,8 @@ async def test_deadline_expires_while_connecting():
     async with Channel("memory:1", connector=anyio.sleep_forever, codec=RawCodec()) as channel:
         with pytest.raises(RpcError) as raised:
             await EchoStub(channel).unary(b"x", timeout=SOON)
-        assert is_late(raised)
+        assert raised.value.status is Status.DEADLINE_EXCEEDED
+        assert "connecting to memory:1" in raised.value.message
         await assert_no_leaks(channel)
 
 

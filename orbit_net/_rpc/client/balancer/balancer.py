@@ -26,6 +26,7 @@ from orbit_net._rpc.client.balancer.server_watch import ServerWatch
 from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.resolver.resolver_wrapper import ResolverWrapper
+from orbit_net._rpc.client.stream_shortage import still_waiting
 from orbit_net._rpc.client.transport import WrappedCall
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
@@ -74,6 +75,9 @@ class PickQueue:
 
     def __len__(self) -> int:
         return len(self._calls)
+
+    def __contains__(self, call: PendingCall) -> bool:
+        return call in self._calls
 
     def add(self, call: PendingCall) -> None:
         """Queue a call."""
@@ -285,7 +289,13 @@ class Balancer:
             target, connectors, settings, random, self._pool, on_connection=on_connection, on_state=on_state
         )
         self._resolving = ResolverWrapper(
-            resolver, resolve, target, random, on_resolution=self.on_resolution, on_error=self._on_resolver_error
+            resolver,
+            resolve,
+            target,
+            random,
+            timeout=settings.connect_timeout,
+            on_resolution=self.on_resolution,
+            on_error=self._on_resolver_error,
         )
         self._server_watch = ServerWatch(context_for, settings.backoff, random)
         self._stream_queues = StreamQueues(self.submit)
@@ -450,7 +460,9 @@ class Balancer:
             self.connect()
         if self._failed:
             self.backends.demand()
-        error = None if call.wait_for_ready else self._refusal()
+        # After a freeze, the resolver's error may be older than its backoff.
+        is_overdue = self.error is not None and self._resolving.schedule.due < anyio.current_time()
+        error = None if call.wait_for_ready or is_overdue else self._refusal()
         if error is not None:
             call.refuse(error)
         else:
@@ -462,7 +474,9 @@ class Balancer:
         self._stream_queues.withdraw(call)
 
     def _report_timeout(self, call: PendingCall) -> str | None:
-        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+        """Return what ``call``, which has timed out, was waiting for. A shortage of streams is also logged."""
+        if call in self._pick_queue and self.last_error is None:
+            return still_waiting(self._target, is_resolving=not len(self.backends))
         return self._stream_queues.report_timeout(call)
 
     def _refusal(self) -> OrbitError | None:

@@ -15,6 +15,7 @@ from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.stream_shortage import StreamShortage
 from orbit_net._rpc.client.subchannel import Subchannel
 from orbit_net._rpc.client.transport import WrappedCall
+from orbit_net._rpc.transport.freeze import is_catching_up
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net.errors import NetworkError
 
@@ -84,10 +85,15 @@ class CallQueue:
             return None
         transports = [member.channel.transport for member in self._endpoint.usable()]
         connections = [each for one in transports for sub in one.subchannels for each in sub._usable_connections]  # noqa: SLF001
-        full = [connection for connection in connections if not connection.can_open]
+        full = [connection for connection in connections if not (connection.can_open or is_catching_up(connection))]
         error = next((one.last_error for one in transports if one.last_error is not None), None)
         limit = self._endpoint.context.config.max_connections_per_endpoint
         return self._shortage.report(full, limit, error) if full else None
+
+    def report_connecting(self, call: PendingCall) -> str | None:
+        """If ``call``, which has timed out, waits for a connection attempt, return the text for its error."""
+        waiter = self.waiting.get(call)
+        return None if waiter is None else waiter.member.channel.transport._report_timeout(waiter)  # noqa: SLF001
 
     def serve(self) -> None:
         """Pick again for the waiting calls. A change that this causes leads to another round, not to recursion."""
@@ -134,6 +140,8 @@ class CallQueue:
 
     def _connect_more(self, members: list[Member], connected: list[Member]) -> None:
         """Connect as many members as the waiting calls need. One that is backing off counts, and is not replaced."""
+        if any(one._is_catching_up for member in connected for one in member.channel.transport.subchannels):  # noqa: SLF001
+            return
         # A new connection probably has the same limit as the others.
         capacity = max(member.capacity() or 1 for member in connected)
         idle = [member for member in members if member.channel.state is Connectivity.IDLE]

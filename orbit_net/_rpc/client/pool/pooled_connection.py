@@ -99,10 +99,10 @@ class PooledCall:
         self._endpoint.queue.withdraw(call)
 
     def _report_timeout(self, call: PendingCall) -> str | None:
-        """If ``call``, which has timed out, is queued because all streams are in use, log that and return the text."""
+        """Return what ``call``, which has timed out, was waiting for. A shortage of streams is also logged."""
         shortage = self._endpoint.queue.report_timeout(call)
         self._starved = shortage is not None
-        return shortage
+        return shortage or self._endpoint.queue.report_connecting(call)
 
     def move(self, member: Member, attempt: PendingCall) -> None:
         """Count the call on ``member``, which gets ``attempt``, instead of on the previous one."""

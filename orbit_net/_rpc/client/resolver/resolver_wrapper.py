@@ -44,7 +44,7 @@ class ResolverWrapper:
     """Runs one resolver, starting with the first :meth:`resolve_soon`, so that an unused channel resolves nothing.
 
     ``on_resolution`` receives each result, and raises :class:`OrbitError` if it is unusable. ``on_error`` receives each
-    failure. Neither may block.
+    failure. Neither may block. A resolution fails after ``timeout`` seconds, and later ones then get twice as long.
     """
 
     def __init__(
@@ -54,12 +54,14 @@ class ResolverWrapper:
         target: str,
         random: Random,
         *,
+        timeout: float,
         on_resolution: Callable[[Resolution], None],
         on_error: Callable[[OrbitError], None],
     ) -> None:
         self.schedule = ResolveSchedule(settings)
         self._resolver = resolver
         self._target = target
+        self._least_timeout = self._timeout = timeout
         self._random = random
         self._on_resolution = on_resolution
         self._on_error = on_error
@@ -112,8 +114,7 @@ class ResolverWrapper:
         # A push or request from here on may concern a change that this result misses.
         self.schedule.due = float("inf")
         try:
-            resolution = await self._resolver.resolve()
-            self._on_resolution(resolution)
+            self._on_resolution(await self._query())
         except BaseException as error:  # noqa: BLE001 - see above
             reraise_fatal(error)
             self._failed(error)
@@ -123,6 +124,15 @@ class ResolverWrapper:
             # A push during the resolution triggers another one immediately.
             if due == -float("inf"):
                 self.schedule.pushed()
+
+    async def _query(self) -> Resolution:
+        began, timeout = anyio.current_time(), self._timeout
+        with anyio.move_on_after(timeout):
+            resolution = await self._resolver.resolve()
+            self._timeout = max(self._least_timeout, 2 * (anyio.current_time() - began))
+            return resolution
+        self._timeout *= 2
+        raise ConnectError(f"timed out after {timeout:g} s")
 
     def _failed(self, error: BaseException) -> None:
         self.schedule.failed(anyio.current_time(), self._random)

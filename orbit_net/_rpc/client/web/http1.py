@@ -26,6 +26,7 @@ from orbit_net._rpc.client.web.stream import headers_too_large
 from orbit_net._rpc.http2 import HeaderBlock
 from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.preface import is_tls
+from orbit_net._rpc.transport.freeze import Suspensions
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
@@ -87,6 +88,7 @@ class Http1Pool(WebConnection):
         self._spare: dict[_Socket, None] = {}
         """The connection attempts whose calls have ended. They are used before a new one starts."""
         self._created = self._now()
+        self._suspensions = Suspensions()
 
     def _obstacle(self, template: WebTemplate) -> str | None:
         if self._half_duplex or not (template.client_streaming and template.server_streaming):
@@ -162,6 +164,8 @@ class Http1Pool(WebConnection):
         return exchange
 
     def _take_idle(self) -> _Socket | None:
+        if seconds := self._suspensions.take():
+            self._idle = {idle: due - seconds for idle, due in self._idle.items()}
         while self._idle:
             idle, due = self._idle.popitem()
             if self._now() < due and not idle.is_stale():

@@ -8,6 +8,7 @@ from h2.errors import ErrorCodes
 
 from orbit_net._rpc.client.response import CLOSED
 from orbit_net._rpc.client.web.connection import WebConnection, unsent
+from orbit_net._rpc.transport.freeze import is_catching_up
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -50,6 +51,10 @@ class Http2Client(WebConnection):
     @property
     def can_open(self) -> bool:
         return super().can_open and self._connection.can_open
+
+    @property
+    def _is_catching_up(self) -> bool:
+        return is_catching_up(self._connection)
 
     async def _serve(self) -> None:
         await self._connection.run()
