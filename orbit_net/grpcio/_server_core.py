@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._rpc.http2 import ConnectionAgeSettings, FloodLimits, PeerTimeoutSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2.settings import STREAM_WINDOW
 from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.server.settings import ServerSettings
@@ -84,12 +85,13 @@ def settings_of(options: dict[str, Any], compression: Compression | None) -> Ser
     streams = _number(options, "max_concurrent_streams", _MAX_STREAMS)
     # Without strikes, grpcio allows any number of early pings.
     strikes = _number(options, "http2.max_ping_strikes", 2)
+    window, probes = _number(options, "http2.lookahead_bytes", STREAM_WINDOW), _number(options, "http2.bdp_probe", -1)
     return ServerSettings(
         max_receive_message=INT_MAX if receive < 0 else min(receive, INT_MAX),
         max_send_message=None if send < 0 else send,
         max_concurrent_streams=min(streams, INT_MAX) if streams > 0 else _MAX_STREAMS,
         max_header_list=min(max(headers, 1_024), INT_MAX),
-        stream_window=min(max(_number(options, "http2.lookahead_bytes", 262_144), 64), INT_MAX),
+        stream_window=min(max(window, 64), INT_MAX),
         compression=encoding if encoding in accepted else None,
         accept_compression=tuple(accepted),
         flood=_FLOOD,
@@ -110,7 +112,7 @@ def settings_of(options: dict[str, Any], compression: Compression | None) -> Ser
         patience=PeerTimeoutSettings(
             handshake=_seconds(options, "server_handshake_timeout_ms", 120_000), stall=math.inf
         ),
-        adaptive_window=bool(_number(options, "http2.bdp_probe", 0)),
+        adaptive_window=None if probes < 0 else bool(probes),
     )
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from grpclib.config import Configuration
 
 from orbit_net._rpc.http2 import KeepaliveSettings, PeerTimeoutSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2.settings import DefaultSize
 from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.server import ServerSettings
 
@@ -26,8 +27,8 @@ def channel_settings(config: Configuration | None, authority: str | None = None)
     private = _private(config)
     return ChannelSettings(
         max_receive_message=_LARGEST,
-        stream_window=config.http2_stream_window_size,
-        connection_window=config.http2_connection_window_size,
+        stream_window=_window(config, "http2_stream_window_size"),
+        connection_window=_window(config, "http2_connection_window_size"),
         authority=authority,
         backoff=BackoffPolicy(on_demand=0.0),
         keepalive=KeepaliveSettings(
@@ -44,8 +45,8 @@ def server_settings(config: Configuration | None = None) -> ServerSettings:
     private = _private(config)
     return ServerSettings(
         max_receive_message=_LARGEST,
-        stream_window=config.http2_stream_window_size,
-        connection_window=config.http2_connection_window_size,
+        stream_window=_window(config, "http2_stream_window_size"),
+        connection_window=_window(config, "http2_connection_window_size"),
         response_headers="first-reply",
         patience=PeerTimeoutSettings(stall=inf),
         keepalive=ServerKeepaliveSettings(
@@ -55,6 +56,12 @@ def server_settings(config: Configuration | None = None) -> ServerSettings:
             permit_without_calls=True,
         ),
     )
+
+
+def _window(config: Configuration, name: str) -> int:
+    """Return the size of a window, marked as a default if the field still holds grpclib's own object."""
+    size: int = getattr(config, name)
+    return DefaultSize(size) if size is getattr(Configuration, name) else size
 
 
 def _private(config: Configuration) -> Mapping[str, Any]:

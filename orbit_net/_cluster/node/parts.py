@@ -103,4 +103,7 @@ def server_settings(config: NodeConfig) -> ServerSettings:
         given,
         max_receive_message=given.max_receive_message or matching.max_receive_message,
         keepalive=matching.keepalive if keepalive == ServerSettings().keepalive else keepalive,
+        adaptive_window=given.adaptive_window
+        if config.transport.http2_adaptive_window
+        else bool(given.adaptive_window),
     )

@@ -21,6 +21,7 @@ from orbit_net._base.validation import (
 from orbit_net._rpc.client.backoff import BackoffPolicy
 from orbit_net._rpc.http2 import ConnectionAgeSettings, KeepaliveSettings, PeerTimeoutSettings, WireSettings
 from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
+from orbit_net._rpc.http2.settings import CONNECTION_WINDOW, STREAM_WINDOW, is_adaptive
 from orbit_net._rpc.transport.connection_timers import UpkeepSettings
 
 if TYPE_CHECKING:
@@ -78,7 +79,8 @@ class ChannelSettings:
         keepalive: HTTP/2 PING and TCP keepalive.
         idle_timeout: Time without calls after which a connection is closed; None keeps it open. The next call
             reconnects.
-        adaptive_window: Grow both windows to the bandwidth-delay product measured by PING, up to 16 MiB.
+        adaptive_window: Grow both windows to the link's bandwidth-delay product, up to 16 MiB. None does so unless
+            ``stream_window`` or ``connection_window`` is given.
         authenticate: Called with each new connection before calls use it, within ``connect_timeout``. An exception
             closes the connection.
         max_header_list: Size limit of response headers, and of trailers, including the status message and details.
@@ -90,8 +92,8 @@ class ChannelSettings:
     max_send_message: int | None = None
     connect_timeout: Seconds = seconds(20.0)
     backoff: BackoffPolicy = field(default_factory=BackoffPolicy)
-    stream_window: int = 262_144
-    connection_window: int = 4_194_304
+    stream_window: int = STREAM_WINDOW
+    connection_window: int = CONNECTION_WINDOW
     compression: str | None = None
     accept_compression: Collection[str] = ENCODINGS
     authority: str | None = None
@@ -99,7 +101,7 @@ class ChannelSettings:
     retry: RetrySettings = field(default_factory=RetrySettings)
     keepalive: KeepaliveSettings = field(default_factory=KeepaliveSettings)
     idle_timeout: OptionalSeconds = optional_seconds(300.0)
-    adaptive_window: bool = False
+    adaptive_window: bool | None = None
     authenticate: Callable[[Connection], Awaitable[None]] | None = field(default=None, repr=False)
     max_header_list: int = 16_384
     max_connections_per_subchannel: int = 1
@@ -143,5 +145,5 @@ class ChannelSettings:
             keepalive=keepalive,
             life=ConnectionAgeSettings(max_idle=self.idle_timeout),
             patience=PeerTimeoutSettings(handshake=inf, stall=inf),
-            adaptive_window=self.adaptive_window,
+            adaptive_window=is_adaptive(self.adaptive_window, self.stream_window, self.connection_window),
         )

@@ -1,62 +1,81 @@
-"""Estimation of the bandwidth-delay product (BDP) with PINGs, to size flow-control windows. Sans-IO.
+"""Estimation of a link's bandwidth-delay product (BDP) from the bytes that arrive during a PING. Sans-IO.
 
-A window below the BDP throttles the sender, but large windows everywhere would let peers fill our memory. So windows
-start small and grow when a round trip nearly fills them.
+With less than the BDP in flight, the link idles. Anything above it waits at the bottleneck, where it delays every other
+call. A PING's acknowledgement waits there too, so its round trip shows which of the two is the case.
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
+
+from orbit_net._rpc.http2.receive_window import STEP
 
 MOST_WINDOW: Final = 16_777_216
 """The largest window in bytes that an estimate may request, as in other gRPC implementations."""
-_MIN_SAMPLE: Final = 65_536
-"""Bytes that must arrive before a BDP ping is sent, so that small calls and idle connections cause none."""
-_NEARLY_FULL: Final = 2 / 3
-"""The fraction of the window that a round trip must deliver for the window to count as the bottleneck."""
-_GROWTH: Final = 2
-"""The new window as a multiple of the sample, which the old window may have capped."""
+FIRST_WINDOW: Final = 4_194_304
+"""The most bytes in flight before the rate is known. Doubling up to it would cost a new connection four round trips."""
+_FIRST_RATE: Final = 125e6
+"""Bytes per second that a link is assumed to carry before its rate is known."""
+_JITTER: Final = 0.005
+"""Seconds by which the two event loops may delay a WINDOW_UPDATE."""
+_MIN_SAMPLE: Final = 100_000
+"""Bytes below which a round trip shows the sender's pace, and not the link's rate."""
+_QUEUED_ROUNDS: Final = 48
+"""Consecutive round trips with a queue, after which the link is measured again."""
+_SUSPECT: Final = 8
+"""The weight of such a round trip if the bytes in flight do not explain its queue."""
 
 
 class BandwidthEstimator:
-    """Measures the bytes received during each PING round trip, one ping at a time.
+    """Estimates how many bytes should be in flight.
 
-    ``window`` is the current window size and ``limit`` its maximum.
+    Attributes:
+        delay: The shortest round trip in seconds, taken to be that of an empty queue.
+        tight: Bytes that fill the link and leave a short queue.
+        ample: Bytes that fill it even if the estimate is low, for a transfer that can delay no other call.
     """
 
-    __slots__ = ("_bandwidth", "_ping_sent_at", "_received", "_round_trip", "limit", "window")
+    __slots__ = ("_draining", "_is_guess", "_queued_rounds", "_rate", "ample", "delay", "tight")
 
-    def __init__(self, window: int, limit: int = MOST_WINDOW) -> None:
-        self.window = window
-        self.limit = limit
-        self._ping_sent_at: float | None = None
-        self._received = 0
-        self._round_trip = 0.0
-        self._bandwidth = 0.0
+    def __init__(self) -> None:
+        self.delay = inf
+        self.tight = self.ample = 0
+        self._is_guess = True
+        self._queued_rounds = self._draining = 0
+        self._rate = 0.0
 
-    def received(self, size: int, now: float) -> bool:
-        """Count ``size`` received bytes. Return whether to send a BDP ping now."""
-        self._received += size
-        if self._ping_sent_at is not None or self._received < _MIN_SAMPLE or self.window >= self.limit:
-            return False
-        self._ping_sent_at = now
-        self._received = 0
-        return True
+    def add(self, size: int, trip: float) -> None:
+        """Update the estimate with a round trip of ``trip`` seconds, during which ``size`` bytes arrived."""
+        self.delay = min(self.delay, trip)
+        if self._is_guess:
+            self.tight = self.ample = int(min(_FIRST_RATE * self.delay, FIRST_WINDOW))
+        if size < _MIN_SAMPLE or trip <= 0:
+            return
+        if self._draining:
+            self._draining -= 1
+            if self._draining:
+                return
+            self.delay, self._rate = trip, 0.0
+        self._estimate(size, trip)
+        if self._queued_rounds >= _QUEUED_ROUNDS:
+            # The route or the competing traffic may have changed. With half as much in flight, a queue of our own
+            # making drains in one round trip, and the next one shows the link as it is now.
+            self._draining = 2
+            self.tight = self.ample = self.tight // 2
 
-    def answered(self, now: float) -> int | None:
-        """Handle the ping's acknowledgement. Return the new window size, or None if it should not grow."""
-        if self._ping_sent_at is None:
-            return None
-        sample, trip = self._received, max(now - self._ping_sent_at, 1e-6)
-        self._ping_sent_at = None
-        self._received = 0
-        # A moving average, since a slow peer may delay a single round trip.
-        self._round_trip = trip if not self._round_trip else self._round_trip + (trip - self._round_trip) / 8
-        bandwidth = sample / self._round_trip
-        faster = bandwidth > self._bandwidth
-        self._bandwidth = max(self._bandwidth, bandwidth)
-        # A window that was not nearly full is not the bottleneck.
-        if not faster or sample < self.window * _NEARLY_FULL:
-            return None
-        self.window = min(_GROWTH * sample, self.limit)
-        return self.window
+    def _estimate(self, size: int, trip: float) -> None:
+        delay, rate, was_queued = self.delay, size / trip, self._queued_rounds > 0
+        slack = delay / 16 + min(delay, _JITTER)
+        is_faster, self._rate = rate > 1.1 * self._rate, max(rate, self._rate)
+        needed = self._rate * (delay + slack)
+        if trip > delay + slack / 2:
+            self._queued_rounds += _SUSPECT if trip > 1.5 * delay and size < self.tight + 2 * STEP else 1
+        else:
+            self._queued_rounds = 0
+            needed = max(self.tight, 2 * needed if is_faster else needed)
+        # With little in flight, one late acknowledgement may only mean that a process was busy.
+        if size >= self.tight / 2 or (was_queued and self._queued_rounds):
+            self._is_guess = False
+            self.tight = int(min(needed, MOST_WINDOW))
+            self.ample = min(2 * self.tight, MOST_WINDOW)

@@ -18,18 +18,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from h2.errors import ErrorCodes
-from h2.settings import SettingCodes
 
-from orbit_net._rpc.http2.bdp import BandwidthEstimator
 from orbit_net._rpc.http2.deframer import CompressedMessage, pack_prefix
-from orbit_net._rpc.http2.events import PingAcknowledged, StreamFailed
+from orbit_net._rpc.http2.events import StreamFailed
 from orbit_net._rpc.http2.frame_reader import FrameReader
 from orbit_net._rpc.http2.frames import (
     DEFAULT_WINDOW,
     PREFACE,
     headers_frames,
     reset_frame,
-    settings_frame,
     window_update_frame,
 )
 from orbit_net._rpc.http2.goaway import Goaway
@@ -59,6 +56,7 @@ class H2Connection:
     """One end of an HTTP/2 connection, created with its preface and SETTINGS already queued.
 
     On a server, ``strikes`` counts the client's too frequent keepalive pings, to enforce the limit of gRFC A8.
+    ``adaptive`` makes the receive windows follow the link; call :meth:`start` then.
     """
 
     def __init__(
@@ -70,9 +68,10 @@ class H2Connection:
         strikes: PingStrikes | None = None,
         adaptive: bool = False,
     ) -> None:
-        self.state = ConnectionState(client=client, settings=settings or WireSettings(), limits=limits, strikes=strikes)
+        self.state = ConnectionState(
+            client=client, settings=settings or WireSettings(), limits=limits, strikes=strikes, adaptive=adaptive
+        )
         state = self.state
-        self._estimator = BandwidthEstimator(state.settings.stream_window) if adaptive else None
         # Shortcuts for the hot path.
         self.client = client
         self.settings = state.settings
@@ -97,7 +96,7 @@ class H2Connection:
         )
         if client:
             self.outbox.control(PREFACE)
-        self.outbox.control(settings_frame(self.settings.pairs(client=client)))
+        self.outbox.settings(self.settings.pairs(client=client))
         # RFC 9113 §6.9.2: SETTINGS are for the windows of streams; the connection's only grows by WINDOW_UPDATE.
         if extra := self.settings.connection_window - DEFAULT_WINDOW:
             self.outbox.control(window_update_frame(0, extra))
@@ -111,6 +110,7 @@ class H2Connection:
     def start(self, now: float) -> None:
         """Set the time at which our first SETTINGS are written."""
         self.tick(now)
+        self._flow.sent_at = now
 
     def tick(self, now: float) -> None:
         """Set the current time, in seconds of any monotonic clock. The flood limits refill with it."""
@@ -130,11 +130,6 @@ class H2Connection:
             self._reader.feed(data)
         except RemoteProtocolError as error:
             events += self.fail(error)
-        if self._estimator is not None and self.failure is None:
-            if PingAcknowledged(b"orbitbdp") in events and (size := self._estimator.answered(self.guard.now)):
-                self.grow_windows(size)
-            if self._estimator.received(len(data), self.guard.now):
-                self.ping(b"orbitbdp")
         return events
 
     def fail(self, error: RemoteProtocolError) -> list[Event]:
@@ -268,6 +263,8 @@ class H2Connection:
         stream.released = True
         if stream.unread:
             self._flow.settle(stream)
+        if stream.outgrew and self.failure is None:
+            self._flow.end_transfer(stream)
         if stream.closed:
             del self.streams[stream_id]
         # RFC 9113 §8.1: after a complete response use NO_ERROR, since the server would count CANCEL as a failure.
@@ -289,18 +286,6 @@ class H2Connection:
         """
         stream = self.streams.get(stream_id)
         return stream is not None and stream.receive_phase is not DONE and self._flow.expect(stream)
-
-    def grow_windows(self, size: int) -> None:
-        """Grow the receive windows of the connection and of all streams to ``size`` bytes. They never shrink."""
-        self._flow.grow_connection(size)
-        state = self.state
-        # Before the peer has acknowledged our first SETTINGS, it may still count with the protocol's default window.
-        if size > state.stream_window and state.settings_acknowledged:
-            state.settings_due += 1
-            state.stream_window = self._flow.loan = size
-            for stream in self.streams.values():
-                stream.receive_window.resize(size)
-            self.outbox.control(settings_frame([(SettingCodes.INITIAL_WINDOW_SIZE.value, size)]))
 
     def ping(self, opaque: bytes) -> None:
         """Send a PING with eight bytes. Its acknowledgement arrives as an event."""

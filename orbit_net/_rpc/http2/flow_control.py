@@ -2,36 +2,87 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from math import inf
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
-from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, MAX_PADDING, window_update_frame
-from orbit_net._rpc.http2.receive_window import ReceiveWindow
+from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, DEFAULT_WINDOW, MAX_PADDING, window_update_frame
+from orbit_net._rpc.http2.receive_window import STEP, ReceiveWindow
 from orbit_net._rpc.http2.stream import DONE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit_net._rpc.http2.outbox import Outbox
+    from orbit_net._rpc.http2.settings import WireSettings
     from orbit_net._rpc.http2.stream import H2Stream
+
+BULK: Final = 32_768
+"""Bytes from which a stream counts as a bulk transfer."""
+_NEAR: Final = 0.005
+"""The round trip in seconds below which late credit costs less than frequent WINDOW_UPDATE frames do."""
 
 
 class FlowControl:
     """Accounts received bytes against the stream and connection windows, and queues WINDOW_UPDATE frames.
 
-    Methods that return a bool report whether they queued one. Below ``dry`` bytes, the connection's window counts as
-    exhausted.
+    The windows have a fixed size. Methods that return a bool report whether they queued a frame.
+
+    Attributes:
+        stream_window: A new stream's window, at least the protocol's default until our SETTINGS are acknowledged.
+        dry: The bytes below which the connection's window is extended for a waiting reader.
+        overdraft: Bytes by which streams may still exceed windows that SETTINGS have reduced.
+        measure_from: The time from which bulk data is passed to :meth:`measure`.
+        sent_at: When our first SETTINGS were sent, or the last PING that measures the link.
+        is_probing: Such a PING is in flight.
     """
 
-    __slots__ = ("_nobody_waits", "_outbox", "_streams", "dry", "loan", "window")
+    __slots__ = (
+        "_floor",
+        "_is_far",
+        "_nobody_waits",
+        "_outbox",
+        "_streams",
+        "dry",
+        "is_probing",
+        "measure_from",
+        "newest_stream_id",
+        "overdraft",
+        "sent_at",
+        "stream_window",
+        "window",
+    )
 
-    def __init__(self, size: int, loan: int, streams: Mapping[int, H2Stream], outbox: Outbox) -> None:
-        self.window = ReceiveWindow(size)
+    def __init__(self, settings: WireSettings, streams: Mapping[int, H2Stream], outbox: Outbox) -> None:
+        # Arithmetic is faster on an exact int than on a DefaultSize.
+        self._floor = int(settings.stream_window)
+        self.window = ReceiveWindow(int(settings.connection_window))
+        self.stream_window = max(self._floor, DEFAULT_WINDOW)
         self.dry = DEFAULT_MAX_FRAME_SIZE
-        self.loan = loan
+        self.overdraft = self.newest_stream_id = 0
+        self.measure_from = self.sent_at = inf
+        self.is_probing = self._is_far = False
         self._streams = streams
         self._outbox = outbox
         self._nobody_waits = True  # cached result of the last scan, valid until the next expect()
+
+    def on_handshake(self, now: float) -> None:
+        """Handle the acknowledgement of our first SETTINGS."""
+        self._set_delay(now - self.sent_at)
+        # Until now the peer may have counted with the protocol's default window, if that is larger than ours.
+        self.stream_window = self._floor
+        for stream in self._streams.values():
+            stream.receive_window.resize(self._floor)
+
+    def _set_delay(self, delay: float) -> None:
+        # Across a distant link, a window that is extended only when it is empty stays empty for a round trip.
+        self._is_far = delay >= _NEAR
+        self.dry = max(self.window.size - 2 * STEP if self._is_far else 0, DEFAULT_MAX_FRAME_SIZE)
+
+    def overdraw(self, stream: H2Stream, size: int) -> bool:
+        """Return whether a frame of ``size`` bytes that exceeds its stream's window may predate a reduction."""
+        self.overdraft -= min(size, -stream.receive_window.available)
+        return self.overdraft >= 0
 
     def take(self, stream: H2Stream, size: int) -> bool:
         """Return credit for ``size`` bytes that the application has consumed."""
@@ -45,6 +96,8 @@ class FlowControl:
             increment = stream.receive_window.credit(size)
             if increment:
                 self._outbox.control(window_update_frame(stream.id, increment))
+                if self._is_far and self.window.available < self.dry:
+                    self._extend_connection()
                 return True
         return announced
 
@@ -56,13 +109,6 @@ class FlowControl:
             return True
         return False
 
-    def grow_connection(self, size: int) -> None:
-        """Grow the connection's window to ``size`` bytes, if it is smaller."""
-        more = size - self.window.size
-        if more > 0:
-            self.window.resize(size)
-            self._outbox.control(window_update_frame(0, more))
-
     def settle(self, stream: H2Stream) -> None:
         """Return all unread bytes of a released stream to the connection's window."""
         self.drop(stream.unread)
@@ -72,8 +118,9 @@ class FlowControl:
         """Note that a task waits for a stream's next message, and extend the windows if it does not fit them."""
         stream.wanted = True
         self._nobody_waits = False
-        relieved = self.relieve()
-        return self.lend(stream) or relieved
+        grown = self.is_probing and self._on_starved(stream)
+        relieved = self.window.available < self.dry and self._extend_connection()
+        return self.lend(stream) or relieved or grown
 
     def relieve(self) -> bool:
         """Extend an exhausted connection window, so that unread streams cannot block one that is being read.
@@ -83,14 +130,17 @@ class FlowControl:
         # Streams 1 to 20 arrive, 64 KiB on each, and nobody reads them; they fill the window of the connection.
         # A handler waits for a message on stream 21. The peer has it ready, and may not send a byte of it.
         # Reading the others is up to handlers that wait for stream 21: a deadlock, though every window is honest.
-        # So the connection is lent what a frame and one stream's window need, each time it runs dry.
+        # So the connection is lent a whole window, for all waiting readers to share, each time it runs dry.
         if self.window.available >= self.dry or self._nobody_waits:
             return False
         if not any(stream.wanted for stream in self._streams.values()):
             self._nobody_waits = True
             return False
-        self._outbox.control(window_update_frame(0, self.window.lend(self.dry + self.loan)))
-        return True
+        return self._extend_connection()
+
+    def _extend_connection(self) -> bool:
+        size = max(self.window.size, DEFAULT_MAX_FRAME_SIZE + self._floor)
+        return self._announce(0, self.window.lend(size))
 
     def lend(self, stream: H2Stream) -> bool:
         """Extend the windows so that the awaited message fits.
@@ -98,13 +148,36 @@ class FlowControl:
         Padding counts against them (RFC 9113 §6.9.1), so one frame's maximum padding is added each time.
         """
         missing = (stream.deframer.missing or PREFIX_SIZE) + MAX_PADDING - stream.ahead
-        fits = stream.receive_window.available >= missing and self.window.available >= missing
+        shared = missing
+        if self._is_far and stream.unread + missing > STEP:
+            missing, shared = self._pace(stream, missing)
+        fits = stream.receive_window.available >= missing and self.window.available >= shared
         if fits or stream.receive_phase is DONE:
             return False
-        queued = False
-        for stream_id, window in ((stream.id, stream.receive_window), (0, self.window)):
-            increment = window.lend(missing)
-            if increment:
-                self._outbox.control(window_update_frame(stream_id, increment))
-                queued = True
-        return queued
+        queued = self._announce(stream.id, stream.receive_window.lend(missing))
+        return self._announce(0, self.window.lend(shared)) or queued
+
+    def _announce(self, stream_id: int, increment: int) -> bool:
+        if increment:
+            self._outbox.control(window_update_frame(stream_id, increment))
+        return increment > 0
+
+    # --- overridden for adaptive windows ---
+
+    def measure(self, stream: H2Stream, size: int, now: float) -> None:
+        """Handle ``size`` received bytes of a bulk transfer."""
+
+    def end_transfer(self, stream: H2Stream) -> None:
+        """Handle the release of a stream that ``outgrew`` its window."""
+
+    def on_ping_acknowledged(self, opaque: bytes, now: float) -> bool:
+        """Return whether the acknowledged PING was sent to measure the link."""
+        return False
+
+    def _on_starved(self, stream: H2Stream) -> bool:
+        """Handle a reader that has run out of messages while the link is measured."""
+        return False
+
+    def _pace(self, stream: H2Stream, missing: int) -> tuple[int, int]:
+        """Return the credit that the stream and the connection need now, for a message that lacks ``missing`` bytes."""
+        return missing, missing

@@ -16,6 +16,7 @@ from orbit_net._rpc.http2.frames import (
     END_STREAM,
     headers_frames,
     pack_header,
+    settings_frame,
 )
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ class Outbox:
 
     ``window`` is the connection's send window, and ``grants`` counts its WINDOW_UPDATEs. ``finished`` collects streams
     whose last byte was taken, and ``drained`` watched streams whose queue fell to ``low_water``. The connection empties
-    both lists.
+    both lists. ``settings_due`` counts unacknowledged SETTINGS.
     """
 
     __slots__ = (
@@ -50,6 +51,7 @@ class Outbox:
         "grants",
         "low_water",
         "max_frame_size",
+        "settings_due",
         "window",
     )
 
@@ -67,6 +69,7 @@ class Outbox:
         self.grants = 0
         self.low_water = settings.send_high_water // 2
         self.max_frame_size = DEFAULT_MAX_FRAME_SIZE
+        self.settings_due = 0
         self.window = DEFAULT_WINDOW
 
     @property
@@ -83,6 +86,11 @@ class Outbox:
         """Queue a frame that is not flow-controlled. HEADERS must be queued in the order of their encoding."""
         self._control.append(frame)
         self.control_size += len(frame)
+
+    def settings(self, pairs: list[tuple[int, int]]) -> None:
+        """Queue a SETTINGS frame."""
+        self.settings_due += 1
+        self.control(settings_frame(pairs))
 
     def schedule(self, stream: H2Stream) -> None:
         """Add a stream with pending output to the rotation."""

@@ -6,14 +6,19 @@ credit is lent when a task waits for a message larger than the window.
 
 from __future__ import annotations
 
+from typing import Final
+
 from orbit_net._rpc.http2.frames import MAX_WINDOW
+
+STEP: Final = 131_072
+"""The most credit in bytes that is held back, since it is missing from the data in flight."""
 
 
 class ReceiveWindow:
     """A window of ``size`` bytes. The peer may send ``available``; ``owed`` are consumed but not yet announced.
 
     Invariant: ``available + owed + (unconsumed bytes) == size + lent``. Credit is announced when it reaches half of the
-    size, so that small messages do not each cost a WINDOW_UPDATE.
+    size or ``STEP``, so that small messages do not each cost a WINDOW_UPDATE.
     """
 
     __slots__ = ("available", "lent", "owed", "size")
@@ -31,14 +36,13 @@ class ReceiveWindow:
 
     def credit(self, size: int) -> int:
         """Credit ``size`` consumed bytes. Return the increment to announce now, or 0."""
-        # Repay lent credit first: the peer already has it.
-        if self.lent:
-            repaid = min(self.lent, size)
-            self.lent -= repaid
-            size -= repaid
         self.owed += size
-        # The other half keeps data flowing while the WINDOW_UPDATE is in flight.
-        if self.owed * 2 < self.size:
+        # Repay lent credit first: the peer already has it. While some remains, a byte is kept to show progress with.
+        if self.lent:
+            repaid = self.lent if self.lent <= self.owed else max(self.owed - 1, 0)
+            self.lent -= repaid
+            self.owed -= repaid
+        if self.owed < STEP and self.owed * 2 < self.size:
             return 0
         return self._announce()
 
@@ -59,6 +63,17 @@ class ReceiveWindow:
         # size: it waits then until enough was taken.
         self.available += size - self.size
         self.size = size
+
+    def adjust(self, size: int) -> int:
+        """Change the size without SETTINGS. Return the increment to announce, or 0.
+
+        The peer keeps the credit that it has, so a reduction counts as lent.
+        """
+        change, self.size = size - self.size, size
+        if change > 0:
+            return self.credit(change)
+        self.lent -= change
+        return 0
 
     def _announce(self) -> int:
         increment = self.owed

@@ -21,6 +21,7 @@ from orbit_net._rpc.http2.events import (
     StreamReset,
     TrailersReceived,
 )
+from orbit_net._rpc.http2.flow_control import BULK
 from orbit_net._rpc.http2.frames import (
     ACK,
     END_STREAM,
@@ -131,18 +132,13 @@ class ControlFrames:
 
     def _settings_acknowledged(self) -> None:
         state = self._state
-        if not state.settings_due:
+        if not state.outbox.settings_due:
             self._guard.control()
             return
-        state.settings_due -= 1
-        if state.settings_acknowledged:
-            return
-        state.settings_acknowledged = True
-        # Until now the peer may have counted with the protocol's default window, if that is larger than ours.
-        if state.stream_window != state.settings.stream_window:
-            state.stream_window = state.settings.stream_window
-            for stream in self._streams.values():
-                stream.receive_window.resize(state.stream_window)
+        state.outbox.settings_due -= 1
+        if not state.settings_acknowledged:
+            state.settings_acknowledged = True
+            state.flow_control.on_handshake(self._guard.now)
 
     def _shift_windows(self, difference: int) -> None:
         """Apply a new SETTINGS_INITIAL_WINDOW_SIZE to the open streams; it may make a window negative (§6.9.2)."""
@@ -170,7 +166,7 @@ class ControlFrames:
             return
         if self._goaways.acknowledge_ping(opaque):
             self._receiver.events.append(PingAcknowledged(opaque))
-        else:
+        elif not self._state.flow_control.on_ping_acknowledged(opaque, self._guard.now):
             self._guard.control()
 
     def _goaway(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
@@ -313,7 +309,7 @@ class Receiver:
             self._data_for_nobody(stream, stream_id, flags, charge)
             return
         # A stream error only (§6.9.1): the connection's window was not exceeded.
-        if not stream.receive_window.charge(charge):
+        if not stream.receive_window.charge(charge) and not self._flow.overdraw(stream, charge):
             self._flow.drop(charge)
             self.break_stream(stream, ErrorCodes.FLOW_CONTROL_ERROR, "more DATA than the stream's window")
             return
@@ -334,6 +330,10 @@ class Receiver:
         else:
             stream.ahead += charge - size
         readable = not size or self._messages(stream, data, start, end)
+        if self._guard.now >= self._flow.measure_from:
+            stream.received += size
+            if stream.received + stream.deframer.missing > BULK:
+                self._flow.measure(stream, size, self._guard.now)
         # This frame may have announced a message larger than the window. It could never complete without extra credit.
         if stream.wanted:
             self._flow.lend(stream)

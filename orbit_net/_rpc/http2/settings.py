@@ -34,6 +34,21 @@ _HEADER_BOUND: Final = 131_072
 """Header lists up to this size are always decoded, so that oversized metadata fails only its own stream."""
 
 
+class DefaultSize(int):
+    """The size of a window that the program has not set. The mark survives ``dataclasses.replace`` and pickling."""
+
+    __slots__ = ()
+
+
+STREAM_WINDOW: Final[int] = DefaultSize(262_144)
+CONNECTION_WINDOW: Final[int] = DefaultSize(4_194_304)
+
+
+def is_adaptive(setting: bool | None, *windows: int) -> bool:
+    """Return whether windows follow the link: as ``setting`` specifies, else unless the program has set one of them."""
+    return all(isinstance(size, DefaultSize) for size in windows) if setting is None else setting
+
+
 @dataclass(frozen=True, slots=True)
 class WireSettings:
     """The local HTTP/2 settings and buffer limits of a connection, in bytes.

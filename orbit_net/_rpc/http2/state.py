@@ -29,10 +29,11 @@ from typing import TYPE_CHECKING, Final
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
+from orbit_net._rpc.http2.adaptive_window import AdaptiveFlowControl
 from orbit_net._rpc.http2.counters import Counters
 from orbit_net._rpc.http2.deframer import RawBody
 from orbit_net._rpc.http2.flow_control import FlowControl
-from orbit_net._rpc.http2.frames import DEFAULT_WINDOW, MAX_STREAM_ID, goaway_frame, reset_frame, settings_frame
+from orbit_net._rpc.http2.frames import MAX_STREAM_ID, goaway_frame, reset_frame
 from orbit_net._rpc.http2.hpack import HeaderEncoder
 from orbit_net._rpc.http2.limits import FloodGuard, FloodLimits
 from orbit_net._rpc.http2.outbox import Outbox
@@ -103,11 +104,9 @@ class ConnectionState:
 
     Invariants: ``open_streams`` counts the ``streams`` that are not closed, and ``failure`` is set exactly in CLOSED.
 
-    ``stream_window`` is a new stream's receive window, at least the protocol's default until our SETTINGS are
-    acknowledged. ``settings_due`` counts unacknowledged SETTINGS. ``goaway_sent`` and ``goaway_received`` are the
-    stream IDs of the last GOAWAY each way, or None. ``last_peer_stream_id`` is the last stream that we accepted, and
-    ``highest_peer_stream_id`` the last that the peer used. ``awaited`` are released client streams whose late trailers
-    should be reported.
+    ``goaway_sent`` and ``goaway_received`` are the stream IDs of the last GOAWAY each way, or None.
+    ``last_peer_stream_id`` is the last stream that we accepted, and ``highest_peer_stream_id`` the last that the peer
+    used. ``awaited`` are released client streams whose late trailers should be reported.
     """
 
     __slots__ = (
@@ -133,9 +132,7 @@ class ConnectionState:
         "send_grammar",
         "settings",
         "settings_acknowledged",
-        "settings_due",
         "stream_limit",
-        "stream_window",
         "streams",
         "window",
     )
@@ -147,6 +144,7 @@ class ConnectionState:
         settings: WireSettings,
         limits: FloodLimits | None = None,
         strikes: PingStrikes | None = None,
+        adaptive: bool = False,
     ) -> None:
         self.client = client
         self.settings = settings
@@ -165,14 +163,12 @@ class ConnectionState:
         self.goaway_received: int | None = None
         self.failure: RemoteProtocolError | None = None
         self.settings_acknowledged = False
-        self.settings_due = 1
-        self.stream_window = max(settings.stream_window, DEFAULT_WINDOW)
         self.awaited: set[int] = set()
         self.counters = Counters()
         self.guard = FloodGuard(limits or FloodLimits(), strikes)
         self.encoder = HeaderEncoder()
         self.outbox = Outbox(self.encoder, settings)
-        self.flow_control = FlowControl(settings.connection_window, self.stream_window, self.streams, self.outbox)
+        self.flow_control = (AdaptiveFlowControl if adaptive else FlowControl)(settings, self.streams, self.outbox)
         self.window = self.flow_control.window
 
     def exempt(self, change: int) -> None:
@@ -185,8 +181,7 @@ class ConnectionState:
         base, exempt = self.settings.max_concurrent_streams, min(self.exempt_streams, _MAX_EXEMPT)
         if self.failure is None and not base + exempt <= self.stream_limit < 3 * base + exempt and base < _MAX_EXEMPT:
             self.stream_limit = 2 * base + exempt
-            self.settings_due += 1
-            self.outbox.control(settings_frame([(SettingCodes.MAX_CONCURRENT_STREAMS.value, self.stream_limit)]))
+            self.outbox.settings([(SettingCodes.MAX_CONCURRENT_STREAMS.value, self.stream_limit)])
 
     # --- lifecycle ---
 
@@ -249,7 +244,9 @@ class ConnectionState:
         """Create and register a stream."""
         if self.phase is not _OPEN:  # in OPEN the transition changes nothing, so the hot path skips it
             self.advance(Move.STREAM_OPENED)
-        stream = H2Stream(stream_id, self.peer.initial_window, self.stream_window, self.settings.max_message)
+        flow = self.flow_control
+        flow.newest_stream_id = stream_id
+        stream = H2Stream(stream_id, self.peer.initial_window, flow.stream_window, self.settings.max_message)
         self.streams[stream_id] = stream
         self.open_streams += 1
         self.counters.opened += 1

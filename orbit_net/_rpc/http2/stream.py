@@ -75,6 +75,8 @@ class H2Stream:
         out_size: Bytes queued in ``out``, less ``out_offset``.
         unread: Flow-controlled bytes that the peer has sent and the application has not consumed.
         ahead: The part of ``unread`` that is charged but has not arrived.
+        received: Bytes received while the link was measured.
+        outgrew: Its reader has waited for bulk data, and so can use a larger window.
         deaf: Further input is discarded.
         wanted: A task waits for the next message.
         watched: A task waits for ``out`` to drain.
@@ -100,9 +102,11 @@ class H2Stream:
         "out",
         "out_offset",
         "out_size",
+        "outgrew",
         "queued",
         "receive_phase",
         "receive_window",
+        "received",
         "released",
         "send_phase",
         "send_window",
@@ -122,8 +126,8 @@ class H2Stream:
         self.receive_window = ReceiveWindow(receive_window)
         self.content_left: int | None = None
         self.unread = 0
-        self.ahead = 0
-        self.wanted = False
+        self.ahead = self.received = 0
+        self.wanted = self.outgrew = False
         self.deaf = False
         self.answered = False
         self.released = False

@@ -22,6 +22,7 @@ from orbit_net._rpc.http2 import (
 )
 from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
 from orbit_net._rpc.http2.keepalive import LEAST_TIME, LEAST_TIME_OF_PINGS
+from orbit_net._rpc.http2.settings import CONNECTION_WINDOW, STREAM_WINDOW, is_adaptive
 from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.transport.connection_timers import UpkeepSettings
 
@@ -86,7 +87,8 @@ class ServerSettings:
         keepalive: Keepalive pings, and the enforcement policy for clients' pings.
         life: Maximum connection age and idle time.
         patience: Timeouts for slow peers.
-        adaptive_window: Size the windows by the estimated bandwidth-delay product.
+        adaptive_window: Grow both windows to the link's bandwidth-delay product, up to 16 MiB. None does so unless
+            ``stream_window`` or ``connection_window`` is given.
         hide_methods: Pass calls of unknown methods through the interceptors before they fail with UNIMPLEMENTED, so
             that an unauthenticated client cannot probe which methods exist.
         cleanup_timeout: On asyncio, the time that a cancelled handler gets for awaits in its cleanup. After that it is
@@ -100,8 +102,8 @@ class ServerSettings:
     max_send_message: int | None = None
     max_concurrent_streams: int = 100
     max_header_list: int = 16_384
-    stream_window: int = 262_144
-    connection_window: int = 4_194_304
+    stream_window: int = STREAM_WINDOW
+    connection_window: int = CONNECTION_WINDOW
     compression: str | None = None
     accept_compression: Collection[str] = ENCODINGS
     flood: FloodLimits = field(default_factory=FloodLimits)
@@ -111,7 +113,7 @@ class ServerSettings:
     keepalive: ServerKeepaliveSettings = field(default_factory=ServerKeepaliveSettings)
     life: ConnectionAgeSettings = field(default_factory=ConnectionAgeSettings)
     patience: PeerTimeoutSettings = field(default_factory=PeerTimeoutSettings)
-    adaptive_window: bool = False
+    adaptive_window: bool | None = None
     hide_methods: bool = False
     cleanup_timeout: Seconds = seconds(10.0)
     cancellation: Literal["once", "anyio"] = "once"
@@ -183,7 +185,7 @@ class ServerSettings:
             keepalive=self.keepalive,
             life=self.life,
             patience=self.patience,
-            adaptive_window=self.adaptive_window,
+            adaptive_window=is_adaptive(self.adaptive_window, self.stream_window, self.connection_window),
         )
 
 

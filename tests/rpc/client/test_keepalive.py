@@ -22,11 +22,10 @@ pytestmark = pytest.mark.anyio
 IDLE = ChannelSettings(idle_timeout=0.05)
 
 
-def test_channel_defaults_to_300_s_idle_timeout_and_fixed_windows():
+def test_channel_defaults_to_300_s_idle_timeout():
     settings = ChannelSettings()
     assert settings.idle_timeout == 300.0
     assert settings.keepalive == KeepaliveSettings()
-    assert settings.adaptive_window is False
     assert ServerSettings().keepalive == ServerKeepaliveSettings()
     assert ServerSettings().life == ConnectionAgeSettings()
     upkeep = settings.upkeep()

@@ -167,7 +167,7 @@ def test_a_message_larger_than_both_windows_arrives(chunk):
     assert_balanced(pair)
     for end in pair.ends():
         assert_whole(end)
-        assert end.wire.window.lent <= end.wire.state.flow_control.dry + end.wire.state.flow_control.loan
+        assert end.wire.window.lent <= end.wire.state.flow_control.dry + end.wire.state.flow_control.stream_window
 
 
 def test_oversized_message_fails_only_its_stream_as_soon_as_its_length_prefix_arrives():

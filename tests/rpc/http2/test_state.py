@@ -153,8 +153,8 @@ def test_only_a_server_ending_early_sends_rst_stream_no_error():
 
 def test_small_stream_window_does_not_apply_before_settings_ack():
     """A window below the protocol's default holds only once the peer has acknowledged it (RFC 9113 §6.9.2)."""
-    assert state_in(stream_window=1_000).stream_window == 65_535
-    assert state_in(stream_window=100_000).stream_window == 100_000
+    assert state_in(stream_window=1_000).flow_control.stream_window == 65_535
+    assert state_in(stream_window=100_000).flow_control.stream_window == 100_000
 
 
 def test_connection_state_repr_shows_role_phase_and_streams():

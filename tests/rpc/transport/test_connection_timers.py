@@ -17,7 +17,6 @@ from orbit_net._rpc.http2 import (
     KeepaliveSettings,
     PeerTimeoutSettings,
     ServerKeepaliveSettings,
-    WireSettings,
 )
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers
 from orbit_net.net import Connection, UpkeepSettings
@@ -320,35 +319,6 @@ async def test_stalled_stream_is_reset_while_its_neighbor_continues(link, rest):
     assert second.failure is None
     for stream in link.requests:
         stream.release()
-
-
-async def test_adaptive_window_grows_after_a_bdp_ping_ack(link):
-    settings = WireSettings(stream_window=65_535, connection_window=65_535)
-    connection, peer = link(client=False, keepalive=SERVER, adaptive_window=True, settings=settings)
-    await started(connection, peer)
-    await peer.send(peer.headers(1, request_headers()))
-    await until(lambda: link.requests)
-    [stream] = link.requests
-
-    async def upload():
-        """Send what the windows allow; the handler reads all of it."""
-        chunk = 16_379
-        await peer.send(peer.data(1, b"\0" + chunk.to_bytes(4, "big") + bytes(chunk)))
-        assert len(await stream.receive()) == chunk
-
-    for _ in range(4):
-        await upload()
-    ping = await next_ping(peer)
-    for _ in range(4):
-        await upload()
-    await peer.send(PingFrame(0, ping.opaque_data, flags=["ACK"]))
-    await until(lambda: connection.wire.state.stream_window > 65_535)
-    while True:
-        frame = await peer.read(SettingsFrame)
-        if frame.settings.get(SettingsFrame.INITIAL_WINDOW_SIZE, 0) > 65_535:
-            break
-    assert connection.wire.window.size == connection.wire.state.stream_window
-    stream.release()
 
 
 async def test_no_bdp_ping_is_sent_by_default(link):

@@ -1,0 +1,193 @@
+"""Receive windows that follow the link's bandwidth-delay product. Sans-IO.
+
+While bulk data arrives, one PING is in flight; the time until its acknowledgement is a *round*. A PING is sent only for
+DATA that followed the previous acknowledgement. The peer has then reset its ping strikes (gRFC A8).
+
+The estimate is divided among the streams of a round, and is applied in three ways:
+
+- A stream's window grows when its reader has consumed bulk data within the round of its arrival, and waits for more.
+- An awaited large message gets its credit piece by piece, so that it does not fill the bottleneck's queue.
+- After a transfer, SETTINGS raise the initial window, which saves the next transfer a round trip.
+
+A reader may stop at any time, so what streams can buffer beyond the configured window is bounded per connection:
+``_MAX_GRANTS`` for grown windows, and ``_MAX_SURPLUS`` plus the connection's window for the raised initial window.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from h2.settings import SettingCodes
+
+from orbit_net._rpc.http2.bdp import FIRST_WINDOW, MOST_WINDOW, BandwidthEstimator
+from orbit_net._rpc.http2.flow_control import BULK, FlowControl
+from orbit_net._rpc.http2.frames import ping_frame
+from orbit_net._rpc.http2.receive_window import STEP
+from orbit_net._rpc.http2.stream import DONE
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._rpc.http2.outbox import Outbox
+    from orbit_net._rpc.http2.settings import WireSettings
+    from orbit_net._rpc.http2.stream import H2Stream
+
+_PROBE: Final = b"orbitbdp"
+_LOCAL: Final = 0.001
+_LOCAL_PAUSE: Final = 0.1
+"""Seconds between rounds if a round trip is shorter than ``_LOCAL``. Back to back they would only cost CPU time."""
+_MIN_LOAN: Final = 1_048_576
+"""Bytes of large messages that may always be in flight, because a busy peer looks like a slow link."""
+_MAX_GRANTS: Final = 4 * MOST_WINDOW
+"""Bytes by which the windows of all streams together may exceed the initial window. One gets a quarter of the rest."""
+_MAX_GROWTH: Final = 16
+"""A window's limit as a multiple of what its stream has received, since a stream that falls idle keeps its credit."""
+_MAX_SURPLUS: Final = MOST_WINDOW // 2
+"""Unread bytes beyond the configured windows at which a raised initial window is lowered again."""
+
+
+class AdaptiveFlowControl(FlowControl):
+    """Flow control whose windows start at the configured sizes, and never fall below them."""
+
+    __slots__ = ("_grants", "_last_round", "_last_total", "_link", "_round", "_total")
+
+    def __init__(self, settings: WireSettings, streams: Mapping[int, H2Stream], outbox: Outbox) -> None:
+        super().__init__(settings, streams, outbox)
+        self._link = BandwidthEstimator()
+        # Bytes by stream ID: received in this round and in the last one, and granted beyond the initial window.
+        self._round: dict[int, int] = {}
+        self._last_round: dict[int, int] = {}
+        self._grants: dict[int, int] = {}
+        self._total = self._last_total = 0
+
+    # --- measuring ---
+
+    def on_handshake(self, now: float) -> None:
+        """Also take the round trip of the SETTINGS as the first estimate."""
+        super().on_handshake(now)
+        self.measure_from = -inf
+        self._link.add(0, max(now - self.sent_at, 0.0))  # a peer may acknowledge them before they are sent
+
+    def measure(self, stream: H2Stream, size: int, now: float) -> None:
+        """Count ``size`` bytes of a bulk transfer, and start a round if none is running."""
+        if stream.id not in self._round and len(self._round) > 2 * len(self._streams):  # the peer may never acknowledge
+            self._round = {key: count for key, count in self._round.items() if key in self._streams}
+        self._round[stream.id] = self._round.get(stream.id, 0) + size
+        self._total += size
+        # The PING precedes the credit for a large message, or it would measure the queue of that message.
+        if size and not self.is_probing and self._total + stream.deframer.missing >= BULK:
+            self.is_probing, self.sent_at = True, now
+            self._outbox.control(ping_frame(_PROBE))
+
+    def on_ping_acknowledged(self, opaque: bytes, now: float) -> bool:
+        """End the round, and apply the new estimate. Return False if the PING was not that of the round."""
+        if opaque != _PROBE or not self.is_probing:
+            return False
+        link = self._link
+        link.add(self._total, now - self.sent_at)
+        self._last_round, self._last_total = self._round, self._total
+        self._round, self._total, self.is_probing = {}, 0, False
+        if (size := self._two_way_size() or link.ample) > self.window.size:
+            self._announce(0, self.window.adjust(size))
+        self._set_delay(link.delay)
+        if link.delay < _LOCAL:
+            self.measure_from = now + _LOCAL_PAUSE
+        if not self._is_far or self.stream_window > 2 * (link.ample + STEP):
+            self._set_initial(self._floor)
+        for stream_id in self._last_round:
+            stream = self._streams.get(stream_id)
+            if stream is not None and (share := self._share(stream)) < stream.receive_window.size:
+                self._resize(stream, share)
+        return True
+
+    # --- the window of a stream ---
+
+    def _is_alone(self, stream: H2Stream) -> bool:
+        return stream.id == self.newest_stream_id and len(self._streams) == 1
+
+    def _two_way_size(self) -> int:
+        """Return the bytes to have in flight while we send bulk data too, else 0."""
+        # Credit then waits behind that data. If windows limited both directions, each would be idle once per round.
+        if self._is_far and self._outbox.data_size > BULK:
+            return min(2 * max(self._link.ample, FIRST_WINDOW), MOST_WINDOW)
+        return 0
+
+    def _share(self, stream: H2Stream, least: int = 0) -> int:
+        """Return the bytes that a stream may have in flight: an equal part, or all that the others leave unused."""
+        total, last = max(self._link.tight, least), self._last_round
+        if two_way := self._two_way_size():
+            share = two_way // (len(last) or 1)
+        elif self._is_alone(stream):
+            share = self._link.ample
+        else:
+            share = max(total // (len(last) or 1), total - self._last_total + last.get(stream.id, 0))
+        # Up to a step of credit is held back, and so is not in flight.
+        return max(min(share + min(share, STEP), MOST_WINDOW), self._floor)
+
+    def _on_starved(self, stream: H2Stream) -> bool:
+        consumed = self._round.get(stream.id, 0) - stream.unread
+        if consumed < min(2 * BULK, self._floor // 4):
+            return False
+        stream.outgrew = True
+        share = min(self._share(stream), _MAX_GROWTH * stream.received)
+        return share > stream.receive_window.size and self._resize(stream, share)
+
+    def _resize(self, stream: H2Stream, size: int) -> bool:
+        if stream.receive_phase is DONE or stream.released:
+            return False
+        window, granted = stream.receive_window, self._grants.pop(stream.id, 0)
+        extra = min(size - self.stream_window, (_MAX_GRANTS - sum(self._grants.values())) // 4)
+        increment = window.adjust(self.stream_window + extra)
+        # Credit cannot be withdrawn: a window that shrinks counts in full until the reader has repaid it.
+        if (granted := max(extra, min(granted, extra + window.lent))) > 0:
+            self._grants[stream.id] = granted
+        return self._announce(stream.id, increment)
+
+    def _pace(self, stream: H2Stream, missing: int) -> tuple[int, int]:
+        window = stream.receive_window
+        stream.outgrew |= missing > window.available
+        share = self._share(stream, _MIN_LOAN)
+        if self._is_alone(stream):
+            share = max(share, FIRST_WINDOW)
+        # A window beyond the end of the message lets the next one follow without a gap.
+        needed = min(missing + window.size, max(share - stream.ahead, BULK))
+        is_due = needed - window.available >= STEP or window.available < min(missing, BULK)
+        return needed if is_due else 0, 0  # the connection's window is extended as it runs dry
+
+    # --- the initial window ---
+
+    def end_transfer(self, stream: H2Stream) -> None:
+        """Free the grant of a released stream, and raise the initial window to what that stream could have used."""
+        self._grants.pop(stream.id, None)
+        size = min(self._link.tight + STEP, 2 * stream.received, MOST_WINDOW - max(self._grants.values(), default=0))
+        if not self._is_far or 8 * size < 9 * self.stream_window:
+            return
+        # SETTINGS apply to open streams too, so none of them may have a reader that is behind.
+        if all(other.wanted or other.unread < self._floor // 2 for other in self._streams.values()):
+            self._set_initial(size)
+
+    def _extend_connection(self) -> bool:
+        floor, window = self._floor, self.window
+        if self.stream_window > floor and window.size + window.lent - window.available > _MAX_SURPLUS:
+            unread = (stream.unread for stream in self._streams.values() if not stream.wanted)
+            if sum(size - floor for size in unread if size > floor) > _MAX_SURPLUS:
+                self._set_initial(floor)
+        return super()._extend_connection()
+
+    def _set_initial(self, size: int) -> None:
+        """Change SETTINGS_INITIAL_WINDOW_SIZE, which shifts the windows of all streams (RFC 9113 §6.9.2)."""
+        change, self.stream_window = size - self.stream_window, size
+        if not change:
+            return
+        self._outbox.settings([(SettingCodes.INITIAL_WINDOW_SIZE.value, size)])
+        if change < 0:
+            # The peer may have used this much of the old windows already. Further credit follows the SETTINGS.
+            self.overdraft = self.window.available
+        for stream in self._streams.values():
+            window = stream.receive_window
+            window.resize(window.size + change)
+            if window.size < self._floor:
+                self._resize(stream, self._floor)
+            if stream.wanted:
+                self.lend(stream)
