@@ -72,8 +72,8 @@ class GrpcRaftTransport(Openable):
         node_id: This node's ID.
         node_addresses: The channel target of each node. It may include this node.
         connect_timeout: Limit for connecting, in seconds or as a timedelta. Default: that of ``config``, or 5 s.
-        request_timeout: Time without a response after which the transport reconnects. Default: that of ``config``, or
-            10 s.
+        request_timeout: Time without a response, or progress of a transfer, after which the transport reconnects.
+            Default: that of ``config``, or 10 s.
         config: Message size, keepalive and other connection settings. Pass the same to :func:`start_raft_server`.
         tls: TLS settings. Pass the same to :func:`start_raft_server`.
         security: Node authentication, with its own TLS settings. It is taken from the :class:`RaftConsensus`, so pass

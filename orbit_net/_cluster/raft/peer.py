@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from dataclasses import replace
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -30,13 +31,14 @@ from orbit_net._cluster.raft.core.messages import (
 )
 from orbit_net._cluster.raft.peer_auth import OTHER_CLUSTER
 from orbit_net._cluster.raft.storage.encoding import encode_membership
+from orbit_net._rpc.transport.connection import Connection
 from orbit_net.errors import DecodeError, OrbitError, RpcError
 from orbit_net.proto.orbit.consensus import SnapshotChunkProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 
     from anyio.abc import TaskGroup
 
@@ -53,7 +55,12 @@ _PAUSE: Final = 0.05
 """Seconds between connection attempts: one heartbeat, so that a restarted node finds the leader before it campaigns."""
 _REPORT: Final = 0.1
 _CLOSE_GRACE: Final = 0.2
-_CHUNK: Final = 262_144
+_CHUNK: Final = 32_768
+"""Bytes per snapshot chunk. A follower waits 10 s for each, which this meets on a link of 64 kbit/s."""
+_READ: Final = 1_048_576
+"""Bytes of a snapshot that are read per switch to a thread."""
+_SLOWEST_LINK: Final = 1_000
+"""Bytes per second. A peer that takes data without responding is not awaited longer than this rate explains."""
 
 
 class RaftPeer:
@@ -69,7 +76,7 @@ class RaftPeer:
         make_channel: Creates the channel for each connection attempt.
         metadata: Returns the metadata for each call.
         report_cluster: Called with whether the peer has rejected the cluster ID.
-        silence: Seconds without a response after which the connection is abandoned.
+        silence: Seconds without a response, or progress of a transfer, after which the connection is abandoned.
         trusted: The peer is listed in ``RaftConfig.trusted``. Without ``Exchange`` it is never sent a pre-vote.
     """
 
@@ -104,6 +111,8 @@ class RaftPeer:
         self._work = LoneSignal()
         self._session: anyio.CancelScope | None = None
         self._unanswered_since: float | None = None
+        self._channel: Channel | None = None
+        self._largest = 0  # the bytes of the largest batch or part of a snapshot on this connection
         self._outage_log = LogRateLimiter.for_connections()
         self._error_log = LogRateLimiter(OUTAGE)
         self._snapshot_log = LogRateLimiter(OUTAGE)
@@ -162,9 +171,11 @@ class RaftPeer:
     async def _connect(self) -> None:
         with anyio.CancelScope() as scope:
             async with self._make_channel(self._address) as channel:
+                self._channel, self._largest = channel, 0
                 try:
                     await self._run_session(RaftConsensusStub(channel))
                 finally:
+                    self._channel = None
                     scope.deadline = anyio.current_time() + _CLOSE_GRACE
 
     async def _run_session(self, stub: RaftConsensusStub) -> None:
@@ -237,6 +248,8 @@ class RaftPeer:
                         self._unanswered_since = anyio.current_time()
                     if not proven and len(self._unproven) < _OUTBOX:
                         self._unproven.append(message)
+                    if type(message) is AppendEntriesRequest and message.entries:
+                        self._largest = max(self._largest, sum([len(entry.command) for entry in message.entries]))
                     await stream.send_message(message_to_proto(message))
 
             async with anyio.create_task_group() as tasks:
@@ -258,8 +271,18 @@ class RaftPeer:
         while True:
             await anyio.sleep(self._silence / 4)
             since = self._unanswered_since
-            if since is not None and anyio.current_time() - since > self._silence:
+            if since is None:
+                continue
+            # The response to a batch, and to every heartbeat behind it, comes only after its last byte.
+            moved_at = min(self._moved_at(), since + self._largest / _SLOWEST_LINK)
+            if anyio.current_time() - max(since, moved_at) > self._silence:
                 return
+
+    def _moved_at(self) -> float:
+        """Return when the peer was last seen to take data."""
+        assert self._channel is not None
+        connections = [each for subchannel in self._channel.transport.subchannels for each in subchannel.connections]
+        return max((each._delivered_at for each in connections if isinstance(each, Connection)), default=-inf)  # noqa: SLF001
 
     def _start_snapshot(self, tasks: TaskGroup, stub: RaftConsensusStub) -> None:
         request, self._snapshot = self._snapshot, None
@@ -271,7 +294,7 @@ class RaftPeer:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._report_snapshot)
             try:
-                answer = await stub.install_snapshot(_chunks(request), metadata=self._metadata())
+                answer = await stub.install_snapshot(self._chunks(request), metadata=self._metadata())
                 self._receiver.receive(self._check(append_response_from_proto(answer, self._node)))
             except OrbitError as error:
                 _log.log(
@@ -282,6 +305,23 @@ class RaftPeer:
                 )
                 self._receiver.unreachable(self.peer)
             tasks.cancel_scope.cancel()
+
+    async def _chunks(self, request: InstallSnapshot) -> AsyncIterator[SnapshotChunkProto]:
+        """Yield a header chunk and then the data, which is read from disk as the peer's flow control allows."""
+        snapshot = request.snapshot
+        yield SnapshotChunkProto(
+            term=request.term,
+            leader_id=request.sender,
+            context=request.context,
+            last_index=snapshot.index,
+            last_term=snapshot.term,
+            membership=encode_membership(snapshot.membership),
+        )
+        pieces = iter(snapshot.data)
+        while data := await to_thread.run_sync(_read, pieces):
+            self._largest = max(self._largest, len(data))
+            for start in range(0, len(data), _CHUNK):
+                yield SnapshotChunkProto(data=data[start : start + _CHUNK])
 
     async def _report_snapshot(self) -> None:
         """Report progress periodically, so that the leader does not time out a large snapshot."""
@@ -348,18 +388,9 @@ async def ask_append(
     return append_response_from_proto(answer, request.sender, request)
 
 
-async def _chunks(request: InstallSnapshot) -> AsyncIterator[SnapshotChunkProto]:
-    """Yield a header chunk and then the data, which is read from disk as the peer's flow control allows."""
-    snapshot = request.snapshot
-    yield SnapshotChunkProto(
-        term=request.term,
-        leader_id=request.sender,
-        context=request.context,
-        last_index=snapshot.index,
-        last_term=snapshot.term,
-        membership=encode_membership(snapshot.membership),
-    )
-    pieces = iter(snapshot.data)
-    while (piece := await to_thread.run_sync(next, pieces, None)) is not None:
-        for start in range(0, len(piece), _CHUNK):
-            yield SnapshotChunkProto(data=piece[start : start + _CHUNK])
+def _read(pieces: Iterator[bytes]) -> bytes:
+    """Return the next part of a snapshot; empty at its end. May block."""
+    data = bytearray()
+    while len(data) < _READ and (piece := next(pieces, None)) is not None:
+        data += piece
+    return bytes(data)

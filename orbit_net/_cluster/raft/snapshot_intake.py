@@ -86,14 +86,17 @@ class SnapshotIntake:
 
         Raises :class:`GRPCError`, and discards the data, if it is too large or the sender stalls.
         """
-        state = ReceivedState(self._directory)
+        state, unwritten = ReceivedState(self._directory), bytearray()
         try:
             while chunk is not None and wanted():
-                if state.size + len(chunk.data) > self._limit:
+                unwritten += chunk.data
+                if state.size + len(unwritten) > self._limit:
                     text = f"the snapshot exceeds {self._limit} bytes (raft.max_snapshot)"
                     raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
-                await to_thread.run_sync(state.write, chunk.data)
                 chunk = await _next(chunks)
+                if chunk is None or len(unwritten) >= _PIECE:  # a switch to a thread costs more than a small chunk
+                    await to_thread.run_sync(state.write, bytes(unwritten))
+                    unwritten.clear()
         except OSError as error:
             state.close()
             _log.warning("failed to write a received snapshot after %d bytes: %s", state.size, error)
