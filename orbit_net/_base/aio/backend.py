@@ -145,7 +145,7 @@ def has_custom_resolver() -> bool:
     """Return whether the running event loop resolves names itself, and not in the threads of the application's jobs."""
     loop = running_loop()
     if _is_asyncio(loop):
-        return getattr(loop.getaddrinfo, "__module__", None) != asyncio_module().BaseEventLoop.__module__
+        return getattr(loop.getaddrinfo, "__module__", None) != str(asyncio_module().BaseEventLoop.__module__)
     swap = trio_module().socket.set_custom_hostname_resolver  # trio has no getter
     swap(resolver := swap(None))
     return resolver is not None

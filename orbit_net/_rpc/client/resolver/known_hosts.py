@@ -50,7 +50,7 @@ class KnownHosts:
 
         ``timeout`` is that of the caller's connection attempt.
         """
-        host = self._hosts[name] = self._hosts.pop(name, None) or _Host()
+        host = self._hosts[name] = self._hosts.pop(name, _Host())
         if len(self._hosts) > _MAX_HOSTS:
             del self._hosts[next(iter(self._hosts))]
         began = anyio.current_time()
