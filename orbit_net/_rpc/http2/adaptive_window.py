@@ -22,7 +22,7 @@ from h2.settings import SettingCodes
 
 from orbit_net._rpc.http2.bdp import FIRST_WINDOW, MOST_WINDOW, BandwidthEstimator
 from orbit_net._rpc.http2.flow_control import BULK, FlowControl
-from orbit_net._rpc.http2.frames import ping_frame
+from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, ping_frame
 from orbit_net._rpc.http2.receive_window import STEP
 from orbit_net._rpc.http2.stream import DONE
 
@@ -37,6 +37,7 @@ _PROBE: Final = b"orbitbdp"
 _LOCAL: Final = 0.001
 _LOCAL_PAUSE: Final = 0.1
 """Seconds between rounds if a round trip is shorter than ``_LOCAL``. Back to back they would only cost CPU time."""
+_SLOW_ROUND: Final = 1.0
 _MIN_LOAN: Final = 1_048_576
 """Bytes of large messages that may always be in flight, because a busy peer looks like a slow link."""
 _MAX_GRANTS: Final = 4 * MOST_WINDOW
@@ -71,6 +72,9 @@ class AdaptiveFlowControl(FlowControl):
 
     def measure(self, stream: H2Stream, size: int, now: float) -> None:
         """Count ``size`` bytes of a bulk transfer, and start a round if none is running."""
+        if not self.is_probing and now > self.sent_at + _SLOW_ROUND and self._may_be_ending(stream):
+            self.dry = DEFAULT_MAX_FRAME_SIZE  # until the next round, extend the connection only if it must be
+            return
         if stream.id not in self._round and len(self._round) > 2 * len(self._streams):  # the peer may never acknowledge
             self._round = {key: count for key, count in self._round.items() if key in self._streams}
         self._round[stream.id] = self._round.get(stream.id, 0) + size
@@ -79,6 +83,14 @@ class AdaptiveFlowControl(FlowControl):
         if size and not self.is_probing and self._total + stream.deframer.missing >= BULK:
             self.is_probing, self.sent_at = True, now
             self._outbox.control(ping_frame(_PROBE))
+
+    def _may_be_ending(self, stream: H2Stream) -> bool:
+        """Return whether a measured stream's first message has all its credit.
+
+        A draining server may then have closed its socket with the rest in it, which any frame would reset.
+        """
+        fits = stream.deframer.missing <= stream.receive_window.available + stream.ahead
+        return fits and stream.id in self._last_round and stream.received <= stream.unread
 
     def on_ping_acknowledged(self, opaque: bytes, now: float) -> bool:
         """End the round, and apply the new estimate. Return False if the PING was not that of the round."""

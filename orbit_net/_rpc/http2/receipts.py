@@ -22,7 +22,9 @@ RECEIPT_INTERVAL: Final = 0.5
 
 def confirm_arrival(wire: H2Connection) -> None:
     """Lend the connection one byte. Unlike a PING, that is within every peer's policy."""
-    _grant(wire, 0, wire.window, 1)
+    # Other servers end a drain by closing a socket that still holds responses. Any frame would then reset it.
+    if wire.peer.wants_receipts:
+        _grant(wire, 0, wire.window, 1)
 
 
 def confirm_reading(wire: H2Connection) -> bool:

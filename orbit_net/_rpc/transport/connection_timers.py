@@ -315,9 +315,10 @@ class ConnectionTimers:
             return False
         if (retirement := self._age.act(now, None)) is not None and retirement.abort:
             return False
-        # Credit also shows the progress of data that a proxy has buffered.
+        # Credit also shows the progress of data that a proxy has buffered. After its close, TLS does not decrypt it.
         credited_at = self._wire.guard.credited_at
-        if credited_at > self._drain_began and now < credited_at + _DELIVERY:
+        heard_at = max(credited_at, getattr(self._connection.attributes, "_discarded_at", credited_at))
+        if credited_at > self._drain_began and now < heard_at + _DELIVERY:
             return True
         return self.delivery.backlog > _LAST_FRAMES and now < self._writing_since + _DELIVERY
 

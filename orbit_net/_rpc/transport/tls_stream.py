@@ -191,6 +191,7 @@ class TlsStream(ByteStream):
         self._allowed_alpn = protocols if needs_alpn else (*protocols, None)
         self._closing = False
         self._truncated = False  # the connection has ended without close_notify
+        self._discarded_at = float("-inf")  # when input last arrived after our close_notify
         self._peer_seen = False
         self._ssl = new_engine(context, self._incoming, self._outgoing, host=host)
         self._unsent: ssl.SSLError | None = None
@@ -299,7 +300,9 @@ class TlsStream(ByteStream):
                 if self._closing:
                     raise
             else:
-                if not self._closing:
+                if self._closing:
+                    self._discarded_at = anyio.current_time()
+                else:
                     self._incoming.write(data)
 
     def _has_input(self) -> bool:

@@ -6,14 +6,17 @@ from dataclasses import replace
 
 import anyio
 import pytest
+from hyperframe.frame import HeadersFrame, PingFrame
 
 from orbit_net._rpc.http2.peer_timeouts import StallBudget
-from orbit_net.client import ChannelSettings, KeepaliveSettings
+from orbit_net.client import Channel, ChannelSettings, KeepaliveSettings
 from orbit_net.errors import RpcError
-from orbit_net.server import ConnectionAgeSettings, PeerTimeoutSettings, ServerKeepaliveSettings, ServerSettings
+from orbit_net.server import ConnectionAgeSettings, PeerTimeoutSettings, Server, ServerKeepaliveSettings, ServerSettings
 from orbit_net.status import Status
-from support.echo import Echo
-from support.slow_link import SlowLink, linked
+from support.certificates import Site
+from support.echo import Echo, EchoStub, RawCodec
+from support.rawpeer import OK_HEADERS, OK_TRAILERS, RawPeer, message
+from support.slow_link import SlowLink, SlowNetwork, linked
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -125,6 +128,47 @@ async def test_graceful_close_delivers_the_last_response_over_a_slow_link(cause,
             tasks.start_soon(drain)
         assert len(await stub.unary(b"600000")) == 600_000
     assert anyio.current_time() - began < 600_000 / link.rate + 10
+
+
+@pytest.mark.slow
+async def test_graceful_close_with_tls_delivers_a_response_that_a_proxy_has_buffered(tmp_path):
+    site, settings = Site(tmp_path), ServerSettings(life=ConnectionAgeSettings(max_age=5))
+    async with (
+        Server([Sized()], codec=RawCodec(), settings=settings, tls=site.for_server(poll_interval=None)) as server,
+        anyio.create_task_group() as tasks,
+    ):
+        network = SlowNetwork(tasks, SlowLink(0.1, 0.064, 200))
+        network.serve("far:1", server.serve_stream)
+        tls, connector = site.for_client(poll_interval=None), network.connector("far:1")
+        async with Channel("localhost:1", codec=RawCodec(), tls=tls, connector=connector) as channel:
+            assert len(await EchoStub(channel).unary(b"900000")) == 900_000
+        await network.close()
+
+
+async def test_client_provokes_no_reset_from_a_server_that_has_closed_with_its_response_in_the_socket():
+    ours, theirs = SlowLink(0.1, 0.256, 100).pair()
+
+    async def connect():
+        return ours
+
+    async def serve():
+        peer, body = RawPeer(theirs), message(bytes(250_000))
+        frames = [peer.data(1, body[at : at + 10_000]) for at in range(0, len(body), 10_000)]
+        await peer.accept()
+        await peer.read(HeadersFrame)
+        await peer.send(peer.headers(1, OK_HEADERS), *frames[:10])
+        while not isinstance(ping := await peer.frame(), PingFrame):
+            pass
+        await peer.send(
+            PingFrame(0, ping.opaque_data, flags=["ACK"]), *frames[10:], peer.headers(1, OK_TRAILERS, end=True)
+        )
+        with anyio.move_on_after(1):
+            await peer.until_closed()
+        await theirs.aclose()
+
+    async with Channel("far:1", codec=RawCodec(), connector=connect) as channel, anyio.create_task_group() as tasks:
+        tasks.start_soon(serve)
+        assert len(await EchoStub(channel).unary(b"")) == 250_000
 
 
 @pytest.mark.slow
