@@ -90,7 +90,8 @@ class FlowControl:
         if size > stream.unread:
             size = stream.unread
         stream.unread -= size
-        announced = self.drop(size)
+        increment = self.window.credit(size)  # hot path: drop(), inlined
+        announced = increment > 0 and self._announce(0, increment)
         # A stream that the peer has closed needs no WINDOW_UPDATE.
         if stream.receive_phase is not DONE:
             increment = stream.receive_window.credit(size)
@@ -103,11 +104,7 @@ class FlowControl:
 
     def drop(self, size: int) -> bool:
         """Return ``size`` discarded bytes to the connection's window."""
-        increment = self.window.credit(size)
-        if increment:
-            self._outbox.control(window_update_frame(0, increment))
-            return True
-        return False
+        return self._announce(0, self.window.credit(size))
 
     def settle(self, stream: H2Stream) -> None:
         """Return all unread bytes of a released stream to the connection's window."""
@@ -120,6 +117,9 @@ class FlowControl:
         self._nobody_waits = False
         grown = self.is_probing and self._on_starved(stream)
         relieved = self.window.available < self.dry and self._extend_connection()
+        # Hot path: between messages, an open window needs no loan.
+        if not stream.deframer.missing and stream.receive_window.available >= BULK:
+            return relieved or grown
         return self.lend(stream) or relieved or grown
 
     def relieve(self) -> bool:
@@ -149,7 +149,7 @@ class FlowControl:
         """
         missing = (stream.deframer.missing or PREFIX_SIZE) + MAX_PADDING - stream.ahead
         shared = missing
-        if self._is_far and stream.unread + missing > STEP:
+        if self._is_far and stream.deframer.missing and stream.unread + missing > STEP:
             missing, shared = self._pace(stream, missing)
         fits = stream.receive_window.available >= missing and self.window.available >= shared
         if fits or stream.receive_phase is DONE:

@@ -294,7 +294,9 @@ class Receiver:
         # The connection's window is always charged, even for a closed stream (RFC 9113 §6.9). Every branch below must
         # then either count the bytes as unread or drop them, or the window would leak.
         size = end - start
-        if not self._window.charge(charge):
+        window = self._window
+        window.available -= charge  # hot path: charge(), inlined
+        if window.available < 0 < charge:
             raise RemoteProtocolError(
                 "received more DATA than the connection window allows", ErrorCodes.FLOW_CONTROL_ERROR
             )
@@ -342,7 +344,7 @@ class Receiver:
         elif ends:
             self._half_closed(stream)
         # Unread streams may have used up the connection's window, and another's reader would wait for ever.
-        if self._window.available < self._flow.dry:
+        if window.available < self._flow.dry:
             self._flow.relieve()
 
     def _within_content(self, stream: H2Stream, size: int, *, ends: bool) -> bool:
