@@ -83,6 +83,15 @@ def _first_call(work: str, samples: Samples, peer: str) -> str:
     return f"{_figure(median(first))} ÷ {_figure(median(second))} µs = {_ratio(first, second)}"
 
 
+def _link_share(work: str, samples: Samples, peer: str) -> str:
+    return f"{median(samples[peer][work]['percent']):.0f} %"
+
+
+def _snapshot(samples: Samples, peer: str) -> str:
+    return f"{_value('snapshot', ['ms'], ' ms')(samples, peer)}, {_link_share('snapshot', samples, peer)}"
+
+
+_elapsed = partial(_relative, names=["ms"], unit=" ms")
 _rate = partial(_value, names=["rate"], unit="")
 _TYPICAL = {
     "one-row": "1 row, one at a time",
@@ -167,6 +176,23 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
             "3 MB": _relative("3mb", unit=" ms", per=1_000),
             "stream, ping-pong": _relative("ping-pong"),
             "stream, pipelined": _relative("pipelined"),
+        },
+    ),
+    "link": (
+        "A distant link",
+        """Elapsed time with default settings, through a relay with a round trip of 100 ms, 100 Mbit/s and a queue of
+        200 ms, in three rounds. The relay models neither loss nor slow start. A stream has 16 MB in 256 messages, and
+        *warm* follows the same transfer on its connection. Percentages are of the link's rate, from request to end. The
+        snapshot's time is that of adding a Raft member, from connecting until it has restored the state.""",
+        {
+            "stream down": _elapsed("stream-down"),
+            "stream down, warm": partial(_link_share, "stream-down"),
+            "stream up": _elapsed("stream-up"),
+            "stream up, warm": partial(_link_share, "stream-up"),
+            "16 replies of 1 MB": _elapsed("replies"),
+            "1 MB, warm": _elapsed("one-reply", names=["warm_ms"]),
+            "small call beside a stream": _elapsed("beside"),
+            "snapshot of 19 MB": _snapshot,
         },
     ),
     "options": (

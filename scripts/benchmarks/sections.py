@@ -39,6 +39,8 @@ class Section:
     timed: bool = True
     """If not, one round is enough, and the peers run concurrently."""
     has_protos: bool = False
+    max_rounds: int | None = None
+    """For samples that take seconds and vary little."""
 
 
 def _loops(label: str, client: str, **fields: Any) -> list[Peer]:
@@ -93,6 +95,18 @@ SECTIONS = {
             Peer("grpclib", "grpclib_"),
             Peer("pygrpc-native", "orbit", "pygrpc", only=_UNARY),
         ],
+    ),
+    "link": Section(
+        ("stream-down", "stream-up", "replies", "one-reply", "beside"),
+        [
+            Peer("grpcio", "link:GRPCIO"),
+            Peer("orbit_net", "link:OURS"),
+            Peer("adapter", "link:GRPCIO", adapter=True),
+            Peer("orbit_net, grpcio's server", "link:OURS", "link:GRPCIO", only=("stream-down", "stream-up")),
+            Peer("orbit_net, grpcio's client", "link:GRPCIO", "link:OURS", only=("stream-down", "stream-up")),
+            Peer("Raft", "snapshot", argument="19000000", only=("snapshot",)),
+        ],
+        max_rounds=3,
     ),
     "options": Section(
         ("unary",),

@@ -23,10 +23,10 @@ async def _echo(requests: Any, context: Any) -> AsyncGenerator[bytes, None]:
 
 
 @asynccontextmanager
-async def serve() -> AsyncGenerator[str, None]:
+async def serve(unary: Any = _unary, stream: Any = _echo) -> AsyncGenerator[str, None]:
     methods = {
-        UNARY.rpartition("/")[2]: grpc.unary_unary_rpc_method_handler(_unary),
-        STREAM.rpartition("/")[2]: grpc.stream_stream_rpc_method_handler(_echo),
+        UNARY.rpartition("/")[2]: grpc.unary_unary_rpc_method_handler(unary),
+        STREAM.rpartition("/")[2]: grpc.stream_stream_rpc_method_handler(stream),
     }
     server = grpc.aio.server()
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, methods),))

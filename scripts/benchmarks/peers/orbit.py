@@ -49,8 +49,8 @@ class Echo(Service):
 
 
 @asynccontextmanager
-async def serve(**options: Any) -> AsyncGenerator[str, None]:
-    async with Server([Echo()], codec=Raw(), **options) as server:
+async def serve(service: type[Echo] = Echo, **options: Any) -> AsyncGenerator[str, None]:
+    async with Server([service()], codec=Raw(), **options) as server:
         addresses = await server.listen("127.0.0.1:0")
         yield addresses[0]
         server.close()
