@@ -14,6 +14,8 @@ import pytest
 
 from testservice.table import Table
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "scripts"))
+
 if importlib.util.find_spec("grpc") is None:
     collect_ignore_glob = ["test_[!p]*.py", "test_protobuf.py"]
 
