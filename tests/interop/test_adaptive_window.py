@@ -72,7 +72,7 @@ async def test_bdp_pings_draw_no_too_many_pings(address):
 async def test_streams_survive_an_initial_window_that_is_raised_and_withdrawn(address, monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.http2.adaptive_window._MAX_SURPLUS", 100_000)
     async with distant(address, 0.03) as (stub, flow), AsyncExitStack() as stack:
-        while flow.stream_window == 262_144:
+        while flow.stream_window < 350_000:
             await stream_down(stub, MB)
         calls = [await stack.enter_async_context(feed(stub, MB)) for _ in range(10)]
         async with anyio.create_task_group() as tasks:

@@ -11,6 +11,8 @@ import pytest
 from orbit_net._cluster.node.parts import server_settings as node_settings
 from orbit_net._rpc.http2 import H2Connection
 from orbit_net.client import ChannelSettings, TransportConfig
+from orbit_net.grpcio._options import _Options, _settings
+from orbit_net.grpcio._server_core import settings_of
 from orbit_net.grpclib.config import Configuration, channel_settings, server_settings
 from orbit_net.node import NodeConfig, NodeSettings
 from orbit_net.server import PeerTimeoutSettings, ServerSettings
@@ -158,6 +160,21 @@ async def test_window_that_a_program_has_set_stays_as_set(virtual_time, given):
 def test_copies_of_settings_keep_whether_a_window_was_set(kind, given, adaptive):
     for settings in replace(kind(), **given), pickle.loads(pickle.dumps(replace(kind(**given)))):
         assert settings.upkeep().adaptive_window is adaptive
+
+
+@pytest.mark.parametrize(
+    ("given", "adaptive"),
+    [
+        ({}, True),
+        ({"bdp_probe": 0}, False),
+        ({"lookahead_bytes": WINDOW}, False),
+        ({"lookahead_bytes": WINDOW, "bdp_probe": 1}, True),
+    ],
+)
+def test_grpcio_adapter_has_adaptive_windows_unless_an_option_fixes_them(given, adaptive):
+    options = {f"grpc.http2.{name}": value for name, value in given.items()}
+    assert settings_of(options, None).upkeep().adaptive_window is adaptive
+    assert _settings(_Options(options.items()), None, "test").upkeep().adaptive_window is adaptive
 
 
 @pytest.mark.parametrize("translate", [channel_settings, server_settings])
