@@ -299,6 +299,10 @@ class TlsStream(ByteStream):
                 self._truncated = True  # after close_notify, nothing more is read
                 if self._closing:
                     raise
+            except anyio.BrokenResourceError:
+                if self._peer_seen or self._server:
+                    raise
+                self._end()  # a server that closes with our first frames unread sends a reset
             else:
                 if self._closing:
                     self._discarded_at = anyio.current_time()
