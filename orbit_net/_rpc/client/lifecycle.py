@@ -40,6 +40,7 @@ from orbit_net._rpc.client.retry.budget import ReplayBuffer
 from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_pushback
 from orbit_net._rpc.client.transport import NO_SOURCE
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
+from orbit_net._rpc.overload import SHED
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
@@ -493,8 +494,12 @@ class Call:
             status, pushback = status_by(failure, self._attempt_deadline), None
             transparent = self._retry_transparently(failure)
         else:
-            status, pushback = outcome_of(stream.trailers).status, read_pushback(stream.trailers)
-            transparent = False
+            outcome = outcome_of(stream.trailers)
+            status, pushback, transparent = outcome.status, read_pushback(stream.trailers), False
+            # A pool retries by default, and on the same server.
+            was_shed = self.pooled is not None and (outcome.message or "").startswith(SHED)
+            if was_shed and not self._retries.after_shedding.take(self._timers.now()):
+                return False
         if status is Status.OK or not (transparent or self._back_off(status, pushback)):
             return False
         self._stream_shortage = None

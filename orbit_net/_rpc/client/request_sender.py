@@ -12,8 +12,10 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fatal
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.deadline import in_steps
+from orbit_net._rpc.overload import Burst
 from orbit_net.errors import RpcError
 
 if TYPE_CHECKING:
@@ -26,8 +28,6 @@ _log: Final = logging.getLogger("orbit_net.client")
 
 _GRACE: Final = 1.0
 """Seconds that a request iterator gets to close after its call has ended."""
-_BURST: Final = 64
-"""Messages that a request iterator sends before it yields to the event loop."""
 
 
 class RequestSender:
@@ -49,7 +49,7 @@ class RequestSender:
         self._done = anyio.Event()
         self._stopped = False
         self._in_anext = False
-        self._count = 0
+        self._burst = Burst()
 
     async def run(self) -> None:
         """Send all messages, end the request, and close the iterator in this same task.
@@ -121,8 +121,7 @@ class RequestSender:
             await self._sent(self._stream.end())
 
     async def _send_one(self, message: Any) -> bool:
-        self._count += 1
-        if not self._count % _BURST:
+        if self._burst.is_over(stopwatch.now()):
             # With a large send window the loop never blocks, and would starve the receiving task.
             await anyio.lowlevel.checkpoint()
         if self._stopped or self._stream.answered or not await self._sent(self._stream.send_message(message)):

@@ -11,8 +11,13 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.lru import BoundedDict
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, whole
+from orbit_net._rpc.interceptors.adaptive_limit import AdaptiveLimit
+from orbit_net._rpc.overload import SHED, has_timed_out, is_essential
+from orbit_net._rpc.pacer import current_pacer
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -36,15 +41,24 @@ class ConcurrencyLimit:
     share one limit, also in different threads. For monitoring, ``active`` and ``waiting`` count the running and queued
     calls, and ``shed`` all calls rejected so far.
 
+    Without ``limit``, each unary method gets a limit of its own while its latency rises with its concurrency. That
+    keeps the latency at about half of the callers' timeout. Streams are then not limited, there is no queue, and the
+    attribute ``limit`` is 0.
+
+    Health checks, reflection, channelz, load reports and the services of a cluster are never counted or rejected.
+
     Put it after authentication, or unauthenticated calls use up the limit.
     """
 
-    def __init__(self, limit: int, *, queue: int = 0, status: Status = Status.RESOURCE_EXHAUSTED) -> None:
-        whole("ConcurrencyLimit.limit", limit, 1)
+    def __init__(self, limit: int | None = None, *, queue: int = 0, status: Status = Status.RESOURCE_EXHAUSTED) -> None:
+        whole("ConcurrencyLimit.limit", limit, 1, optional=True)
         whole("ConcurrencyLimit.queue", queue, 0)
         if status not in _ALLOWED:
             raise invalid_argument("ConcurrencyLimit.status", status, "RESOURCE_EXHAUSTED or UNAVAILABLE")
-        self.limit = limit
+        if limit is None and queue:
+            raise invalid_argument("ConcurrencyLimit.queue", queue, "0 unless a limit is given")
+        self._methods: BoundedDict[str, AdaptiveLimit] | None = BoundedDict(1_024) if limit is None else None
+        self.limit = limit or 0
         self.queue = queue
         self.active = 0
         self.shed = 0
@@ -60,22 +74,58 @@ class ConcurrencyLimit:
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
     ) -> None:
         """Run the call once fewer than ``limit`` calls are running, or reject it if the queue is full."""
-        await self._enter()
+        if is_essential(method := getattr(call, "method", "")):
+            await proceed(call)
+        elif self._methods is None:
+            await self._enter(method)
+            try:
+                await proceed(call)
+            finally:
+                self._leave()
+        elif call._client_streaming or call._server_streaming:  # noqa: SLF001
+            await proceed(call)
+        else:
+            await self._run_adaptively(self._methods, call, proceed)
+
+    async def _run_adaptively(
+        self,
+        methods: BoundedDict[str, AdaptiveLimit],
+        call: ServerStream[Any, Any],
+        proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]],
+    ) -> None:
+        began, deadline = stopwatch.now(), call.deadline
+        timeout = None if deadline is None else deadline.time_remaining()
+        with _counting:
+            limit = methods[call.method] = methods.get(call.method) or AdaptiveLimit()
+            if not (concurrency := limit.enter(began)):
+                raise self._rejection(call.method, f"{SHED} (ConcurrencyLimit)")
+            self.active += 1
         try:
             await proceed(call)
         finally:
-            self._leave()
+            now = stopwatch.now()
+            with _counting:
+                self.active -= 1
+                limit.active -= 1
+                if not call.cancelled:
+                    limit.record(now, now - began, concurrency, timeout)
+                elif timeout is not None and has_timed_out(now - began, timeout):
+                    limit.record(now, timeout, concurrency, timeout)
 
-    async def _enter(self) -> None:
+    def _rejection(self, method: str, message: str) -> GRPCError:
+        self.shed += 1
+        current_pacer().report_shed(method, "its ConcurrencyLimit is reached")
+        return GRPCError(self._status, message)
+
+    async def _enter(self, method: str) -> None:
         with _counting:
             if self.active < self.limit:
                 self.active += 1
                 return
             # Shed early: an unbounded queue would make every call late under overload.
             if len(self._queue) >= self.queue:
-                self.shed += 1
-                raise GRPCError(
-                    self._status, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
+                raise self._rejection(
+                    method, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
                 )
             turn = anyio.Event()
             waiter = current_backend(), turn
@@ -101,4 +151,6 @@ class ConcurrencyLimit:
                 self.active -= 1
 
     def __repr__(self) -> str:
+        if self._methods is not None:
+            return f"<ConcurrencyLimit adaptive, {self.active} active, {self.shed} shed>"
         return f"<ConcurrencyLimit {self.active} of {self.limit} active, {self.waiting} waiting, {self.shed} shed>"

@@ -288,6 +288,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             # handler must not have acted on the first.
             while not stream.ended and stream.failure is None:
                 await stream.arrival()
+                if stream.ended and stream.failure is None:
+                    await self._runner.wait_with_request(self)
             if stream.ended and len(stream.inbox) != 1:
                 text = f"{self.method} takes one message, and the request had {len(stream.inbox)}"
                 raise GRPCError(Status.UNIMPLEMENTED, text)

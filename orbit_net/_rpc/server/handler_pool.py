@@ -11,6 +11,7 @@ import anyio
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._rpc.pacer import current_pacer
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import TaskOwner
@@ -26,13 +27,14 @@ class HandlerPool:
     the calls that were submitted and have not been closed.
     """
 
-    __slots__ = ("_context", "_current_task", "_new_scope", "_tasks", "busy")
+    __slots__ = ("_context", "_current_task", "_new_scope", "_pacer", "_tasks", "busy")
 
     def __init__(self, tasks: TaskOwner) -> None:
         self._tasks = tasks
         self._context = copy_context()
         here = current_backend()
         self._new_scope, self._current_task = here.new_scope, here.current_task
+        self._pacer = current_pacer()
         self.busy = 0
 
     def submit(self, call: ServerStream[Any, Any]) -> None:
@@ -45,8 +47,10 @@ class HandlerPool:
             try:
                 # The client may have reset the call since it was submitted.
                 if not call.cancelled:
-                    with self._new_scope() as call._runner.scope:
-                        await call._runner.start(call, self._current_task())
+                    runner, pacer = call._runner, self._pacer
+                    with self._new_scope() as runner.scope:
+                        if pacer.is_open() or await runner.wait(call, pacer):
+                            await runner.start(call, self._current_task(), pacer)
             finally:
                 self._close(call)
         except anyio.get_cancelled_exc_class():

@@ -5,7 +5,7 @@ Source: PROTOCOL-HTTP2, "Requests". The error responses follow grpc-go.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.const import Cardinality, Handler
@@ -15,6 +15,7 @@ from orbit_net._rpc.http2.compression import accepted_by
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import check_binary, decode_metadata
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
+from orbit_net._rpc.overload import is_essential
 from orbit_net._rpc.server.runner import run_routed
 from orbit_net.status import Status
 
@@ -56,6 +57,10 @@ class RequestHead:
     rejection: Rejection | None = None
     defers_headers: bool = False
     """Whether reading a streamed request does not send the response headers."""
+    is_essential: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.is_essential = is_essential(self.path)
 
 
 def metadata_of(block: RequestHeaders) -> Metadata:

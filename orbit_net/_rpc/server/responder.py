@@ -184,8 +184,13 @@ class Responder(Hooked, Generic[Reply]):
         cancelled, nothing was sent and the call stays usable. ``compress=False`` sends this message uncompressed.
         Raises :class:`EncodeError` if the message does not match its type.
         """
-        if self._senders is not None and self._senders.blocked:
+        # A handler that computes between small messages would not meet backpressure for a long time.
+        yields = self._sent > 0 and self._runner.is_over_budget()
+        if yields or (self._senders is not None and self._senders.blocked):
+            self._senders = self._senders or ResponseSenders()
             async with self._senders.turn():
+                if yields:
+                    await anyio.lowlevel.checkpoint()
                 await self._room()
                 await self._send_through_hooks(message, compress)
         elif not (self._hooks.sees_messages or self._trailers_sent or self._stream.failure is not None):

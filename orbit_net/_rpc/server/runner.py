@@ -12,16 +12,23 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import anyio
 from grpclib.const import Handler
+from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.deadline import Steps, inherited_deadline
+from orbit_net._rpc.overload import BUDGET, SHED
+from orbit_net._rpc.pacer import Work, current_pacer
 from orbit_net.errors import LocalProtocolError
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit_net._rpc.overload import Ticket
+    from orbit_net._rpc.pacer import Pacer
     from orbit_net._rpc.server.call import ServerStream
 
     Call: TypeAlias = ServerStream[Any, Any]
@@ -34,8 +41,8 @@ current: Final[ContextVar[Call]] = ContextVar("orbit_net_call")
 class HandlerRunner:
     """The task, the cancel scopes and the cancellation of one call's handler.
 
-    The caller enters ``outer`` and then ``scope``, awaits :meth:`start` in them, and calls :meth:`end`. The call is an
-    argument, because a reference to it would be a cycle.
+    The caller enters ``outer`` and then ``scope``, awaits :meth:`wait` if the pacer is not open and then :meth:`start`,
+    and calls :meth:`end`. The call is an argument, because a reference to it would be a cycle.
 
     Attributes:
         task: The asyncio or trio task, while the handler runs.
@@ -51,15 +58,47 @@ class HandlerRunner:
     handled = False
     inner_task = 0
     _steps: Steps | None = None
+    _work: Work | None = None
+    _ticket: Ticket | None = None
     _cancellation: Cancellation | None = None
 
-    def start(self, call: Call, task: object, step: Callable[[Any, Any], Any] = operator.call) -> Steps:
+    async def wait(self, call: Call, pacer: Pacer) -> bool:
+        """Wait until the handler may start. Return False if the call has ended instead."""
+        if not call._head.is_essential:
+            self._ticket = await pacer.wait(call.method, call._deadline)
+            if self._ticket is None:
+                if _has_expired(call):
+                    call.expire()
+                call._try_trailers(Status.RESOURCE_EXHAUSTED, SHED)
+        return not call._finished
+
+    async def wait_with_request(self, call: Call) -> None:
+        """Pass the pacer again, because the only request came after the handler started. Raises if it is shed."""
+        pacer, is_shed = current_pacer(), False
+        if self._work is not None and not pacer.is_open():
+            self._ticket = await pacer.wait(call.method, call._deadline)
+            is_shed = self._ticket is None
+        if _has_expired(call):
+            raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
+        if is_shed:
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, SHED)
+        if self._work is not None:
+            self._work.restart()
+
+    def is_over_budget(self) -> bool:
+        """Return whether the handler is running, and has held the event loop long enough to yield it."""
+        return self._work is not None and stopwatch.now() - self._work.began > BUDGET
+
+    def start(self, call: Call, task: object, pacer: Pacer, step: Callable[[Any, Any], Any] = operator.call) -> Steps:
         """Return the awaitable that runs ``call`` in the current ``task``. ``step`` is as for ``in_steps``."""
         self.task = task
         # Cork the writer, so that headers, response and trailers go out in one write.
         writer = call._stream.connection.writer
-        steps = self._steps = Steps(run_call(call), writer.cork, writer.uncork, step)
-        return steps
+        if call._head.is_essential:
+            self._steps = Steps(run_call(call), writer.cork, writer.uncork, step)
+        else:
+            self._steps = self._work = Work(run_call(call), pacer, call._head.path, writer.cork, writer.uncork, step)
+        return self._steps
 
     def cancel(self, call: Call) -> None:
         """Cancel the handler by the rule of its event loop and server. Does not block."""
@@ -78,11 +117,14 @@ class HandlerRunner:
 
     def end(self, call: Call) -> None:
         """Release ``call``, whose handler has ended or will never start."""
-        self.scope = self.task = self._steps = None
+        work = self._work
+        self.scope = self.task = self._steps = self._work = None
         if self._cancellation is not None:
             self._cancellation.end()
             self._cancellation = None
         call.close()
+        if work is not None and not (call._client_streaming or call._server_streaming):
+            work.finish(self._ticket, call.cancelled or not call._sent)
 
 
 async def run_call(call: Call) -> None:
@@ -92,6 +134,9 @@ async def run_call(call: Call) -> None:
     """
     current.set(call)
     if call._deadline is not None:
+        if _has_expired(call):
+            call.expire()
+            return
         inherited_deadline.set(call._deadline)
     if call._arrival is not None:
         call._report_start()
@@ -130,6 +175,8 @@ async def run_handler(call: Call) -> None:
         await call._open_response("the handler was called")
     if call._hooks.sees_messages:
         call._variables = copy_context()
+    if call._context.chain is not None and _has_expired(call):
+        raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
     await func(call)
     # The call keeps its deadline and its place in a concurrency limit until a large last message is mostly sent.
     if call._senders is not None:
@@ -152,6 +199,11 @@ async def run_routed(call: Call) -> bool:
         await call._open_response("the handler was called")
     await handler.func(call)
     return True
+
+
+def _has_expired(call: Call) -> bool:
+    """Return whether the deadline has passed. On a busy event loop its timer may not have run yet."""
+    return call._deadline is not None and call._deadline <= call._context.timers.now()
 
 
 def _log_slow(method: str, seconds: float) -> None:

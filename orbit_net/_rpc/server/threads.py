@@ -8,12 +8,15 @@ import threading
 import time
 from collections import deque
 from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.overload import SHED
+from orbit_net._rpc.pacer import current_pacer
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
@@ -23,6 +26,7 @@ if TYPE_CHECKING:
     from contextvars import Context
 
     from orbit_net._base.aio.backend import Wakeup
+    from orbit_net._rpc.overload import Profile
     from orbit_net._rpc.server.call import ServerStream
 
 Result = TypeVar("Result")
@@ -88,12 +92,17 @@ class HandlerThread:
         """Return the result of ``function()`` in a thread, or raise its exception. Call it once.
 
         ``executor`` defaults to the server's. The function gets a copy of this task's context. It is skipped if the
-        call ends while it waits for a thread.
+        call ends while it waits for a thread, or can no longer meet its deadline.
         """
         queue, error = self._queue, None
+        assert self._open is not None
+        if self.deadline is not None:
+            call = self._open[0]
+            is_exempt = call._head.is_essential or call._client_streaming or call._server_streaming  # noqa: SLF001
+            profile = None if is_exempt else current_pacer().profile(f"{self._method} in a thread")
+            function = partial(self._run_in_time, function, profile, time.monotonic(), self.deadline.time_remaining())
         self._job = function
         if executor is None:
-            assert self._open is not None
             executor = self._open[0]._context.threads.executor()  # noqa: SLF001
         try:
             try:
@@ -127,6 +136,9 @@ class HandlerThread:
             self._answer(reply, None, error)
         else:
             self._answer(reply, result, None)
+
+    async def _report_shed(self) -> None:
+        current_pacer().report_shed(self._method, "all handler threads are busy")
 
     def _answer(self, reply: _Reply, result: object, error: BaseException | None) -> None:
         if reply in self._waiting:
@@ -177,6 +189,23 @@ class HandlerThread:
         else:
             if result is not KEEP_OPEN:
                 self.finish(result)
+
+    def _run_in_time(self, job: Callable[[], object], profile: Profile | None, queued: float, timeout: float) -> object:
+        """Call ``job()``, unless it has waited for its thread too long."""
+        began = time.monotonic()
+        is_shed = profile is not None and profile.sheds(began, began - queued, timeout)
+        if began - queued >= timeout:
+            raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
+        if is_shed:
+            self.post(self._report_shed)
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, SHED)
+        result = job()
+        if profile is not None:
+            now = time.monotonic()
+            profile.note_done(now - began)
+            if now - queued > timeout:
+                profile.note_late(now, began - queued, timeout)
+        return result
 
     def finish(self, result: object) -> None:
         """Make :meth:`run` return ``result`` after the operations that are queued."""

@@ -10,10 +10,12 @@ import anyio
 import anyio.lowlevel
 from h2.errors import ErrorCodes
 
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.non_grpc_body import NonGrpcBody
 from orbit_net._rpc.http2.stream import DONE
+from orbit_net._rpc.overload import Burst
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import status_from_reset
 
@@ -28,8 +30,6 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.connection import Connection
 
 
-_BURST: Final = 64
-"""Buffered messages that a task may consume before it yields to the event loop."""
 _MAX_TRACKED: Final = 1_024
 """The number of abandoned streams tracked per connection. Most never get a response."""
 _USUAL_CAUSES: Final[dict[int, str]] = {
@@ -150,7 +150,7 @@ class Stream:
         self.released = False
         self.watcher: StreamWatcher | None = None
         self.meter: StreamMeter | None = None
-        self._burst = 0
+        self._burst: Burst | None = None
         self._waiter: Waiter | None = None
         self._room: anyio.Event | None = None
 
@@ -222,13 +222,13 @@ class Stream:
     async def receive(self) -> bytes | None:
         """Return the next gRPC message, or None if the stream has ended, failed (see ``failure``) or been released.
 
-        Returns a buffered message without waiting, but yields to the event loop every 64 messages.
+        Returns a buffered message without waiting, but yields to the event loop every 64 messages or 10 ms.
         """
         inbox = self.inbox
         if inbox:
-            self._burst += 1
-            if self._burst >= _BURST:
-                self._burst = 0
+            if self._burst is None and len(inbox) > 1:
+                self._burst = Burst()
+            if self._burst is not None and self._burst.is_over(stopwatch.now()):
                 # A loop over buffered messages would otherwise starve other tasks, including the reader.
                 await anyio.lowlevel.checkpoint()
                 if not inbox:  # an urgent failure came in the meantime
@@ -238,7 +238,7 @@ class Stream:
                 if self.ended or self.failure is not None or self.released:
                     return None
                 await self.arrival()
-            self._burst = 0
+            self._burst = None
         message = inbox.popleft()
         # Return flow-control credit on consumption, not on arrival: that is the backpressure (RFC 9113 §5.2).
         if self.connection.wire.return_credit(self.id, len(message) + PREFIX_SIZE):

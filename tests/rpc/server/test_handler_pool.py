@@ -33,7 +33,7 @@ class Job:
         self.started = False
         self.work = work
 
-    async def start(self, call, task):
+    async def start(self, call, task, pacer):
         self.started = True
         if self.work is not None:
             await self.work()

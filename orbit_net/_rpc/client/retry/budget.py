@@ -10,6 +10,7 @@ import anyio
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
+from orbit_net._rpc.http2.limits import TokenBucket
 
 if TYPE_CHECKING:
     from random import Random
@@ -195,6 +196,8 @@ class ChannelRetries:
         self.random = random
         self.max_attempts = settings.max_attempts
         self.closed = False
+        self.after_shedding = TokenBucket(10, 2.0)
+        """Limits a pool's retries of calls that an overloaded server has shed."""
         self._enabled = settings.enabled
         self._failing = LogRateLimiter(OUTAGE)
         self._throttling = config.throttling
@@ -258,7 +261,7 @@ class ChannelRetries:
 class _Due:
     """Timer target for a delay. The call cannot be that, because its ``expire`` handles its deadline."""
 
-    __slots__ = ("_call", "_retries")
+    __slots__ = ("_call", "_retries", "after_shedding")
 
     def __init__(self, retries: ChannelRetries, call: Delayed) -> None:
         self._retries = retries

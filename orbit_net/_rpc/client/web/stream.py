@@ -6,14 +6,16 @@ from abc import ABC, abstractmethod
 from collections import deque
 from dataclasses import replace
 from time import time
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import anyio.lowlevel
 
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.client.stream import StatusOnly
 from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE, MessageError
 from orbit_net._rpc.http2.hpack import list_size
+from orbit_net._rpc.overload import Burst
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net._rpc.web_format import HIGH_WATER
 from orbit_net.errors import LocalProtocolError
@@ -28,9 +30,6 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.web.connection import WebConnection
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.stream import StreamMeter, StreamWatcher, Waiter
-
-_BURST: Final = 64
-"""Buffered messages that a task may consume before it yields to the event loop."""
 
 
 class ClientExchange(Protocol):
@@ -98,11 +97,12 @@ class WebClientStream(ABC):
     """The future value of ``headers``."""
     _exchange: ClientExchange | None = None
     _waiter: Waiter | None = None
-    _buffered = _burst = 0
+    _buffered = 0
 
     def __init__(self, connection: WebConnection, template: WebTemplate, fields: list[Field], limit: int) -> None:
         self.connection = connection
         self.inbox: deque[bytes] = deque()
+        self._burst = Burst()
         self._template = template
         self._fields = fields
         self._limit = limit
@@ -295,8 +295,7 @@ class WebClientStream(ABC):
             self._waiter.set()
 
     async def receive(self) -> bytes | None:
-        self._burst += 1
-        if not self._burst % _BURST:
+        if self._burst.is_over(stopwatch.now()):
             await anyio.lowlevel.checkpoint()
         while not self.inbox:
             if self.done:

@@ -17,6 +17,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
+from orbit_net._rpc.pacer import current_pacer
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.server.web.exchange import BufferedExchange, Request
 from orbit_net._rpc.server.web.settings import web_settings
@@ -127,7 +128,7 @@ class AsgiExchange(BufferedExchange):
                 scope.cancel()
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
-        runner = call._runner  # noqa: SLF001
+        runner, pacer = call._runner, current_pacer()  # noqa: SLF001
         task, cancelling = current_backend().current_task(), cancellation_probe()
         requests = cancelling()
         try:
@@ -136,8 +137,8 @@ class AsgiExchange(BufferedExchange):
                     # A small body has usually arrived with the headers.
                     if 0 < (self.request.content_length or 0) <= _SMALL:
                         await self._read_once()
-                    if not call.cancelled:
-                        await runner.start(call, task, partial(self._step, copy_context()))
+                    if not call.cancelled and (pacer.is_open() or await runner.wait(call, pacer)):
+                        await runner.start(call, task, pacer, partial(self._step, copy_context()))
             finally:
                 self._waiting = False
                 runner.end(call)

@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 import anyio.lowlevel
 
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.http2.compression import accept_header, accepted_by
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, decode_message
+from orbit_net._rpc.overload import Burst
 from orbit_net._rpc.server.web.error_details import Detail, read_details
 from orbit_net._rpc.server.web.responses import head_template, respond, start
 from orbit_net._rpc.transport.stream import Failure
@@ -43,8 +45,6 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.web.exchange import Exchange, Request
     from orbit_net._rpc.transport.stream import StreamMeter
 
-_BURST: Final = 64
-"""Buffered messages that a handler may consume before it yields to the event loop."""
 _AFTER_PADDING: Final = re.compile(rb"(?<==)(?=[^=])")
 
 HTTP_STATUS: Final = {
@@ -107,7 +107,6 @@ class WebStream(ABC):
     meter: StreamMeter | None = None
     on_failure: Callable[[], None] | None = None
     _started = _released = _waiting = False
-    _burst = 0
     _status = Status.CANCELLED
 
     def __init__(
@@ -117,6 +116,7 @@ class WebStream(ABC):
         self.peer = exchange.peer
         self.writer = exchange.writer
         self.inbox: deque[bytes] = deque()
+        self._burst = Burst()
         self.exchange = exchange
         self._templates = templates
         self._configured_limit = limit
@@ -201,8 +201,7 @@ class WebStream(ABC):
             raise MessageError(Status.INTERNAL, "the stream ended in the middle of a message")
 
     async def receive(self) -> bytes | None:
-        self._burst += 1
-        if not self._burst % _BURST:
+        if self._burst.is_over(stopwatch.now()):
             await anyio.lowlevel.checkpoint()
         while not self.inbox:
             if self.ended or self.failure is not None or self._released:
