@@ -25,7 +25,7 @@ MIN_COST: Final = 0.0005
 _MAX_BUDGET: Final = 0.25
 _STANDING: Final = 0.02
 """Seconds of waiting below which a missed deadline is not attributed to the queue."""
-_AHEAD: Final = 0.05
+_AHEAD: Final = 0.03
 """Seconds of deferred work that may be outstanding."""
 _SAMPLES: Final = 8
 _ESSENTIAL: Final = (
@@ -119,7 +119,7 @@ class StartQueue:
         self.reserved_until = -inf
         self._taken = 0
         self._interval = 0.0  # between two starts from the queue, smoothed
-        self._started_at = -inf
+        self._started_at = self._burst_at = -inf
 
     def profile(self, name: str) -> Profile:
         """Return the profile of a method."""
@@ -133,12 +133,23 @@ class StartQueue:
 
     def hold(self, now: float) -> float:
         """Return the seconds until the deferred work allows another start."""
-        return max(0.0, self.reserved_until - _AHEAD - now)
+        seconds = max(0.0, self.reserved_until - _AHEAD - now)
+        return 0.0 if seconds and self.waiting and self._is_tight_burst(now) else seconds
+
+    def _is_tight_burst(self, now: float) -> bool:
+        """Return whether the queue fits its deadline only without holding, which may cost a quarter of the capacity."""
+        first = next(iter(self.waiting))
+        left, backlog = first.arrived + first.timeout - now, len(self.waiting) * first.profile.deferred
+        # Sustained load would look like one burst after another.
+        is_new = now - self._burst_at > 2 * first.timeout and now - first.arrived < first.timeout / 10
+        if is_new and backlog < left < 1.5 * backlog and not first.profile.margin(now):
+            self._burst_at = now
+        return first.arrived <= self._burst_at
 
     def reserve(self, now: float, seconds: float) -> None:
         """Reserve time for the deferred work of a call, or with negative ``seconds`` return what it did not use."""
-        # A start may be late by the steps of other calls, which must not lower the rate.
-        self.reserved_until = max(self.reserved_until, now - _AHEAD - 3 * abs(seconds)) + seconds
+        # Only half: calls that start together also wait together, and would leave the loop idle.
+        self.reserved_until = max(self.reserved_until, now) + seconds / 2
 
     def add(self, name: str, now: float, timeout: float) -> Ticket | None:
         """Queue a call. Return None instead if calls like it are failing, and it would wait as long."""

@@ -64,7 +64,7 @@ class Pacer(StartQueue):
                 return False
             self.spent = self.starting = 0.0
         if self.reserved_until > -inf:
-            if self.reserved_until + _BLOCKING > (now := self.backend.clock()):
+            if self.reserved_until > (now := self.backend.clock()):
                 return not self.hold(now)
             self.reserved_until = -inf
         return True
