@@ -11,6 +11,7 @@ import anyio
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.directory.etcd.settings import LocalFirst
 from orbit_net.directory import EtcdSettings, StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeStatus
@@ -205,7 +206,7 @@ def etcd_arguments(config: NodeConfig, address: str) -> dict[str, Any]:
     etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
     if settings.kind == "raft":
         others = [other for name, other in config.peers.items() if name != config.node.name]
-        endpoints = (address, *others)
+        endpoints = LocalFirst((address, *others))
         if security is not None:
             tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
     return {"endpoints": endpoints, "user": settings.user, "password": settings.password, "tls": tls, "settings": etcd}

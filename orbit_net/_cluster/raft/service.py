@@ -28,6 +28,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._cluster.raft.routing import ReplyQueue
+from orbit_net._rpc.server.call import end_last
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.security import tls_of
@@ -120,7 +121,7 @@ class RaftService(RaftConsensusBase):
         self._recognition.limit(stream)
         try:
             async with anyio.create_task_group() as tasks:
-                stream.on_drain(tasks.cancel_scope.cancel)
+                end_last(stream, tasks.cancel_scope.cancel)  # the other calls may be waiting for entries
                 tasks.start_soon(replies.send_all, stream)
                 async for proto in stream:
                     message = message_from_proto(proto, self._node)

@@ -66,6 +66,15 @@ def current_call() -> ServerStream[Any, Any]:
         raise LocalProtocolError("current_call() was called outside a handler") from None
 
 
+def end_last(call: ServerStream[Any, Any], end: Callable[[], None]) -> None:
+    """Like ``call.on_drain(end)``, but only once the server's other calls have ended."""
+    if call.draining:
+        call.on_drain(end)
+    else:
+        call._watches_drain = True  # noqa: SLF001
+        call._context.drain.last[call] = end  # noqa: SLF001
+
+
 @contextmanager
 def outside_stream_limit(call: ServerStream[Any, Any]) -> Iterator[None]:
     """Exempt a long-lived call from ``max_concurrent_streams``, for clients that use one connection for everything."""

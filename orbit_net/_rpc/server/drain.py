@@ -19,11 +19,13 @@ _log: Final = logging.getLogger("orbit_net.server")
 class DrainNotifier:
     """The drain callbacks of one server's open calls. ``started`` is true once the server drains."""
 
-    __slots__ = ("_calls", "_removed", "started")
+    __slots__ = ("_calls", "_removed", "last", "started")
 
     def __init__(self) -> None:
         self.started = False
         self._calls: dict[object, Callable[[], None]] = {}
+        self.last: dict[object, Callable[[], None]] = {}
+        """The callbacks of the calls on which others depend, and which are therefore ended after them."""
         self._removed = Signal()
 
     def add(self, call: object, notify: Callable[[], None]) -> None:
@@ -35,6 +37,7 @@ class DrainNotifier:
     def remove(self, call: object) -> None:
         """Unregister a call that has ended."""
         self._calls.pop(call, None)
+        self.last.pop(call, None)
         self._removed.set()
 
     def start(self) -> None:

@@ -8,6 +8,7 @@ import pytest
 from anyio.abc import SocketAttribute
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.directory.etcd.settings import LocalFirst
 from orbit_net.directory import EtcdClient, EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import ConfigurationError, OrbitTimeout, RpcError
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus, StringKey
@@ -185,3 +186,33 @@ async def test_etcd_resolver_that_is_not_open_rejects_every_request(left):
     ):
         with anyio.fail_after(HANG), pytest.raises(ConfigurationError, match="the resolver is not open"):
             await ask
+
+
+@pytest.mark.parametrize(("endpoints", "expected"), [(tuple, "abbbbbb"), (LocalFirst, "abbabbba")])
+async def test_only_a_node_returns_to_its_own_endpoint_and_backs_off(endpoints, expected):
+    requests = []
+
+    class Member(KvBase):
+        def __init__(self, name):
+            self.name = name
+
+        async def range(self, request):
+            requests.append(self.name)
+            if self.name == "a" and requests.count("a") <= 2:
+                raise GRPCError(Status.UNAVAILABLE)
+            return RangeResponse()
+
+    async with (
+        virtual_time(),
+        anyio.create_task_group() as tasks,
+        Server([Member("a")]) as a,
+        Server([Member("b")]) as b,
+    ):
+        network = MemoryNetwork(tasks)
+        network.serve("a:1", a.serve_stream)
+        network.serve("b:1", b.serve_stream)
+        async with EtcdClient(endpoints(["a:1", "b:1"]), connector=network.connect) as client:
+            for _ in range(6):
+                await client.range(b"key")
+                await anyio.sleep(0.8)
+    assert "".join(requests) == expected

@@ -59,3 +59,9 @@ class EtcdSettings:
         object.__setattr__(self, "lease", int(lease))
         wholes(self, "max_cached")
         instance("EtcdSettings.channel", self.channel, ChannelSettings, optional=False)
+
+
+class LocalFirst(tuple[str, ...]):
+    """Endpoints of which the first is the node's own. A client returns to it after a failover."""
+
+    __slots__ = ()
