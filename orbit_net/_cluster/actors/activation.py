@@ -83,6 +83,7 @@ class Activation:
         "_work",
         "actor_type",
         "claim",
+        "is_moving",
         "late",
         "mailbox",
         "phase",
@@ -105,6 +106,7 @@ class Activation:
         self.phase = Phase.ALIVE
         self.quiet_since: float | None = None
         self.mailbox = Mailbox()
+        self.is_moving = False
         self.late: list[Turn] = []
         self._settings = settings
         self._clock = current_backend().clock
@@ -172,6 +174,16 @@ class Activation:
         if not self.is_lost() and self.phase is Phase.ALIVE:
             self.phase = Phase.CLOSING
             self._work.set()
+
+    @property
+    def can_move(self) -> bool:
+        """Whether another node could activate the actor without any loss."""
+        return self.phase is Phase.ALIVE and getattr(self._runner, "is_all_stored", False)
+
+    def move(self) -> None:
+        """Deactivate the actor between two turns, if it can move then. Its queued turns are routed again."""
+        self.is_moving = True
+        self._work.set()
 
     def cancel_turn(self, failure: InvocationFailure) -> bool:
         """Cancel the running method or ``on_activate``, whose callers get ``failure``; return whether there was one."""

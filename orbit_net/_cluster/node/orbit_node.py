@@ -24,6 +24,7 @@ from orbit_net._cluster.node.directories import PeerDirectory
 from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
 from orbit_net._cluster.node.readiness import Readiness, Stage
+from orbit_net._cluster.node.rebalancer import rebalance
 from orbit_net._cluster.node.report import LinkStates
 from orbit_net._cluster.node.schemas import check_schemas, shapes_of, watch_schemas
 from orbit_net._cluster.node.shutdown import Shutdown
@@ -292,6 +293,8 @@ class OrbitNode(Openable):
             await self._stop_if_refused(check_schemas)
         if self.stage is Stage.STARTING:
             self._tasks.start_soon(self._stop_if_refused, watch_schemas)
+            if self.config.directory.rebalance and not isinstance(self.directory, PeerDirectory):
+                self._tasks.start_soon(rebalance, self._parts, self.directory)
             self._readiness.enter(Stage.SERVING)
             await self.actors.announce()
 

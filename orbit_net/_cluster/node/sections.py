@@ -136,6 +136,9 @@ class DirectorySettings(_Section):
         "/orbit",
     )
     lease: int = key(WholeSeconds(2), "lease TTL: seconds after which an unresponsive node is considered dead", 10)
+    rebalance: bool = key(
+        Flag(), "with `raft` or `etcd`, hand durable actors to a node that joins or returns", default=True
+    )
 
     @property
     def tls(self) -> TlsConfig | None:

@@ -1,12 +1,16 @@
 """Whole nodes in one process: shutdown, slow actors, and removal from the cluster."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
 from functools import partial
 
 import anyio
 import pytest
 
+from orbit_net._cluster.keyspace.forwarding import LeaderRoute
+from orbit_net._cluster.node import rebalancer
 from orbit_net._tools.cli.cluster.node_screen import _facts
+from orbit_net.actors import Actor
 from orbit_net.client import Channel
 from orbit_net.errors import ConnectionLost
 from orbit_net.node import NodeConfig, OrbitNode
@@ -48,6 +52,8 @@ class Counter:
 
 
 class Nodes(dict):
+    durable = ()
+
     def __init__(self, names, stack, folder, sections):
         self.saved, self.waiting, self.gate = {}, anyio.Event(), anyio.Event()
         self._peers = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
@@ -57,6 +63,8 @@ class Nodes(dict):
         own = {"name": name, "data": str(self._folder / name)}
         node = self[name] = OrbitNode(NodeConfig.load(environment={}, node=own, peers=self._peers, **self._sections))
         node.register(Counter, factory=partial(Counter, self, node))
+        for actor in self.durable:
+            node.register(actor)
         self._stack.push_async_callback(node.aclose)
         await node.open()
 
@@ -174,3 +182,61 @@ async def test_removed_member_takes_no_actors_until_it_is_added_again(tmp_path, 
         await nodes["c"].wait_ready()
         await eventually(lambda: "c" in active())
         assert "c1" in [await nodes.add(key) for key in range(12, 30)]
+
+
+async def test_draining_follower_applies_and_answers_a_write_that_it_forwards(tmp_path, monkeypatch):
+    async def propose_late(route, request, there, propose=LeaderRoute.propose):
+        if getattr(request, "key", None) == b"late":
+            nodes.waiting.set()
+            await eventually(lambda: follower.server._draining)
+        return await propose(route, request, there)
+
+    monkeypatch.setattr(LeaderRoute, "propose", propose_late)
+    async with running("abc", tmp_path, **RAFT) as nodes:
+        follower = next(node for node in nodes.values() if not node.raft.is_leader())
+
+        async def drain():
+            await nodes.waiting.wait()
+            await follower.server.drain(10 * HANG)
+
+        async with Channel(follower.address) as channel, anyio.create_task_group() as tasks:
+            tasks.start_soon(drain)
+            assert (await KvStub(channel).put(PutRequest(key=b"late"))).header.revision
+
+
+@dataclass
+class Count:
+    calls: int = 0
+
+
+class Stored(Actor[Count]):
+    async def add(self, keeps: str = "") -> int:
+        if keeps == "memory":
+            self.cache = {}
+        elif keeps == "timer":
+            self.set_timer("tick", self.add, after=10 * HANG)
+        self.state.calls += 1
+        return self.state.calls
+
+
+async def test_returning_node_gets_back_the_busy_actors_that_lose_nothing_by_moving(tmp_path, monkeypatch):
+    monkeypatch.setattr(Nodes, "durable", [Stored])
+    monkeypatch.setattr(rebalancer, "_INTERVAL", 0.1)
+    rounds = 0
+
+    async def add_to_all(**keeps):
+        nonlocal rounds
+        rounds += 1
+        for key in map(str, range(24)):
+            assert await nodes["a"].actors.proxy(Stored, key).add(keeps.get(key, "")) == rounds
+        return {one.key.key for one in nodes["c"].actors.actors.active}
+
+    async with running("abc", tmp_path, **RAFT) as nodes:
+        await eventually(lambda: all(len(node.directory.nodes) == 3 for node in nodes.values()))
+        first, second, *movable = sorted(await add_to_all(), key=int)
+        await nodes.stop("c")
+        await add_to_all(**{first: "memory", second: "timer"})
+        await nodes.start("c")
+        while not await add_to_all() >= set(movable):
+            pass
+        assert await add_to_all() == set(movable) != set()

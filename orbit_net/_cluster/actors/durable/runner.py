@@ -150,6 +150,13 @@ class DurableRunner:
         _run_all(context.effects)
         return None
 
+    @property
+    def is_all_stored(self) -> bool:
+        """Whether the actor has nothing but its record: no timer, and no attribute of its own."""
+        if self._actor is None or not self.schema.stateful or len(self.timers):
+            return False
+        return object.__getstate__(self._actor) == {"_orbit_owner": self}  # unlike vars(), it has the slots too
+
     def deactivate(self) -> None:
         """End the activation after the running turn."""
         self._activation.defer_queued()
@@ -228,6 +235,10 @@ class DurableRunner:
         """Remove the next turn from the mailbox: first those of transactions, and under a lock only those."""
         if self._storage.broken:
             self._activation.defer_queued()
+        elif self._activation.is_moving and not self.is_locked:
+            self._activation.is_moving = False
+            if self._activation.can_move:
+                self._activation.defer_queued()
         mailbox, locks = self._activation.mailbox, self._locks
         while self._joining and (index := locks.choose(turn.note.header for turn in mailbox.turns)) is not None:
             turn = mailbox.turns[index]

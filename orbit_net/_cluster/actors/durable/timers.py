@@ -78,6 +78,9 @@ class ActorTimers:
         self._queue: Callable[[Turn], None] | None = queue
         self._ticks: dict[str, Tick] = {}
 
+    def __len__(self) -> int:
+        return len(self._ticks)
+
     def start(self, name: str, method: str, arguments: str, header: Header, after: float, every: float | None) -> None:
         """Start or replace a timer."""
         self.cancel(name)

@@ -1,0 +1,84 @@
+"""Hands durable actors to a node that joins or returns.
+
+A leased directory keeps an active actor where it is, so a rolling restart would leave the last node empty. Here a node
+deactivates the actors that rendezvous hashing gives to the new peer, and their next calls place them there. It does so
+once per registration of that peer, so actors cannot move back and forth.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+import anyio
+import anyio.lowlevel
+
+from orbit_net._cluster.directory.placement import can_host, choose
+from orbit_net._cluster.node.peer_probe import peer_reports
+from orbit_net.model import NodeId, NodeStatus
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.node.directories import JoinedDirectory
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.model import AddressableReference
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+_INTERVAL: Final = 2.0
+"""Seconds between two checks of the members. A peer must be seen twice, so that all nodes know it by then."""
+_DURATION: Final = 30.0
+"""Seconds over which the moves are spread, within the following limits of the pause after each."""
+_MIN_PAUSE: Final = 0.005
+_MAX_PAUSE: Final = 0.04
+_BATCH: Final = 256
+
+
+async def rebalance(parts: NodeParts, directory: JoinedDirectory) -> None:
+    """Give each new peer its share of this node's actors, until cancelled."""
+    seen = done = set[tuple[NodeId, int, tuple[str, ...]]]()
+    while True:
+        await anyio.sleep(_INTERVAL)
+        peers = {
+            (info.id, directory.incarnation_of(info.id), tuple(info.capabilities.addressable_types))
+            for info in directory.nodes
+            if info.status is NodeStatus.ACTIVE and info.id != parts.node_id
+        }
+        new, seen, done = (peers & seen) - done, peers, done & peers
+        if new:
+            waiting = await _hand_over(parts, {peer for peer, _, _ in new})
+            done = done | {one for one in new if one[0] not in waiting}
+
+
+async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
+    """Move the actors that belong to ``peers``, and return the peers that cannot take theirs yet."""
+    guard, activations = parts.store.guard, parts.actors.actors._activations  # noqa: SLF001 - not public
+    if guard is None or not guard.is_active:
+        return set()
+    moves = {}
+    for count, reference in enumerate(list(activations), 1):
+        if reference in activations and activations[reference].can_move and (host := _host(parts, reference)) in peers:
+            moves[reference] = host
+        if not count % _BATCH:
+            await anyio.lowlevel.checkpoint()
+    if not moves:
+        return set()
+    ready = {
+        peer
+        for peer, report in (await peer_reports(parts)).items()
+        if not report.not_ready
+        and report.store
+        and (report.store.health, report.store.identity) == ("ok", guard.claim.id)
+    }
+    if moving := [reference for reference, host in moves.items() if host in ready]:
+        _log.info(
+            "%s hands %d durable actors to nodes that have joined (directory.rebalance)", parts.node_id, len(moving)
+        )
+    for reference in moving:
+        if reference in activations and _host(parts, reference) in ready:
+            activations[reference].move()
+            await anyio.sleep(min(max(_DURATION / len(moving), _MIN_PAUSE), _MAX_PAUSE))
+    return peers - ready
+
+
+def _host(parts: NodeParts, reference: AddressableReference) -> NodeId | None:
+    return choose(reference, (info.id for info in parts.directory.nodes if can_host(info, reference)))
