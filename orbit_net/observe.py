@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from orbit_net._base.observe.connections import (
         BreakerMoved,
         BreakerStateChanged,
+        CallQueued,
         ConnectionDrained,
         ConnectionLost,
         ConnectionOpened,
@@ -99,6 +100,7 @@ else:
             "orbit_net._base.observe.connections": [
                 "BreakerMoved",
                 "BreakerStateChanged",
+                "CallQueued",
                 "ConnectionDrained",
                 "ConnectionLost",
                 "ConnectionOpened",
@@ -148,6 +150,7 @@ __all__ = [
     "BreakerMoved",
     "BreakerStateChanged",
     "CallEnded",
+    "CallQueued",
     "CallStarted",
     "ConnectionDrained",
     "ConnectionLost",

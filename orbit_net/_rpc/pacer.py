@@ -22,7 +22,7 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
-from orbit_net._base.observe.topics import stopwatch
+from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._rpc.deadline import Steps
 from orbit_net._rpc.overload import BUDGET, MIN_COST, StartQueue, has_timed_out
 
@@ -39,6 +39,7 @@ _BLOCKING: Final = 1.0
 _PER_PASS: Final = 0.002
 """Seconds of user code that earn the runtime a pass. An empty one takes 1 to 3 % of that."""
 _MAX_PASSES: Final = 32
+_REPORTED: Final = 0.05
 
 
 class Pacer(StartQueue):
@@ -48,6 +49,7 @@ class Pacer(StartQueue):
         super().__init__()
         self.backend = backend
         self.shed = 0
+        self._shed_at = -inf
         self.spent = 0.0  # in all steps of this round
         self.step_ended = -inf
         self._task: object = None
@@ -84,6 +86,8 @@ class Pacer(StartQueue):
                     self.report_shed(name, "the event loop is busy")
                 raise
             if starts:
+                if ticket.waited >= _REPORTED:
+                    _emit(name, ticket.waited, shed=False)
                 return ticket
         self.report_shed(name, "the event loop is busy")
         return None
@@ -133,9 +137,20 @@ class Pacer(StartQueue):
     def report_shed(self, name: str, cause: str) -> None:
         """Count and log a call that was not executed because of overload."""
         self.shed += 1
-        if count := self._shed_log.count(now := self.backend.clock()):
+        now = self._shed_at = self.backend.clock()
+        _emit(name, self.delay(now), shed=True)
+        if count := self._shed_log.count(now):
             text = "overloaded: shed %d calls, the last of %s because %s; the queue delay is %.2f s"
             _log.warning(text, count, name, cause, self.delay(now))
+
+    def warnings(self) -> list[str]:
+        """Return a line for a node's report, while work waits long or has recently been shed."""
+        now = self.backend.clock()
+        if self.delay(now) < 0.25 and now - self._shed_at > 5:
+            return []
+        return [
+            f"overloaded: queue delay {self.delay(now):.2f} s, {len(self.waiting)} calls wait, {self.shed} shed so far"
+        ]
 
     def report_blocking(self, name: str, seconds: float) -> None:
         """Log a step that held the event loop for long."""
@@ -229,6 +244,13 @@ class Work(Steps):
             elapsed = now - ticket.arrived
             if elapsed > ticket.timeout or (failed and has_timed_out(elapsed, ticket.timeout)):
                 profile.note_late(now, ticket.waited, ticket.timeout)
+
+
+def _emit(name: str, seconds: float, *, shed: bool) -> None:
+    if observed.connections is not None:
+        from orbit_net._base.observe.connections import CallQueued  # noqa: PLC0415 - few programs observe
+
+        observed.connections.tell(CallQueued(name, seconds, shed))
 
 
 class _LastPacer(threading.local):

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net.observe import (
     BreakerStateChanged,
+    CallQueued,
     ConnectionDrained,
     ConnectionLost,
     ConnectionOpened,
@@ -15,7 +16,7 @@ from orbit_net.observe import (
     PoolConnectionReused,
     ServerLoad,
 )
-from orbit_net.telemetry.instruments import counter, gauge
+from orbit_net.telemetry.instruments import counter, gauge, histogram
 
 if TYPE_CHECKING:
     from orbit_net.observe import Event
@@ -53,14 +54,18 @@ _LOAD: Final = gauge(
     *("orbit.server.utilization", "1", ("orbit.resource",)),
     "The application, CPU and memory utilisation that a server reports by ORCA, from 0 to 1",
 )
+_QUEUED: Final = histogram(
+    "orbit.server.queue.delay", "s", (), "Waits of 50 ms or more that calls and actors' turns had for a busy event loop"
+)
+_SHED: Final = counter("orbit.server.shed", "{call}", (), "Calls and actors' turns not executed because of overload")
 
 INSTRUMENTS: Final = (
     *(_MADE, _FAILED, _ENDED, _OPEN, _LOST, _ACCEPTED, _TURNED_AWAY, _SERVED),
-    *(_POOLED, _OPENINGS, _REUSES, _BREAKER, _LOAD),
+    *(_POOLED, _OPENINGS, _REUSES, _BREAKER, _LOAD, _QUEUED, _SHED),
 )
 KINDS: Final = (
     *(ConnectionOpened, ConnectionRefused, ConnectionLost, ConnectionDrained),
-    *(PoolConnectionOpened, PoolConnectionReused, PoolConnectionClosed, BreakerStateChanged, ServerLoad),
+    *(PoolConnectionOpened, PoolConnectionReused, PoolConnectionClosed, BreakerStateChanged, ServerLoad, CallQueued),
 )
 
 
@@ -89,6 +94,10 @@ def count_connection(event: Event, tallies: Tallies, names: CallNames) -> None:
             tallies.add(_POOLED, names.target(event.target), number=-1)
         case BreakerStateChanged():
             tallies.set(_BREAKER, names.target(event.target), number=event.after != "closed")
+        case CallQueued(shed=True):
+            tallies.add(_SHED)
+        case CallQueued():
+            tallies.record(_QUEUED, value=event.seconds)
         case ServerLoad():
             tallies.set(_LOAD, "application", number=event.application_utilization)
             tallies.set(_LOAD, "cpu", number=event.cpu_utilization)

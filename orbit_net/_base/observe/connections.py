@@ -187,6 +187,20 @@ class ServerLoad(Event):
     errors_per_second: float
 
 
+@set_module("orbit_net.observe")
+@event
+class CallQueued(Event):
+    """A call or an actor's turn has waited 50 ms or more for a busy event loop, or was shed because of overload.
+
+    ``seconds`` is its wait. If it was ``shed``, that is the queue delay at the time.
+    """
+
+    topics: ClassVar = ("connections",)
+    method: str
+    seconds: float
+    shed: bool
+
+
 BreakerMoved = BreakerStateChanged
 OutlierSpared = OutlierEjectionSkipped
 OutlierReturned = OutlierUnejected

@@ -9,6 +9,7 @@ import orbit_net
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net._cluster.node.schemas import schema_warnings, shapes_of
+from orbit_net._rpc.pacer import current_pacer
 from orbit_net.observe import BreakerStateChanged, Observation, SubchannelChanged, observe
 from orbit_net.proto.orbit.node import (
     ActorReport,
@@ -98,6 +99,7 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         phase=_PHASES[readiness.stage],
         not_ready=readiness.reasons(),
         warnings=parts.unhosted.warnings()
+        + current_pacer().warnings()
         + schema_warnings(parts)
         + ([] if guard is None else guard.health.warnings()),
         store=None if guard is None or not guard.is_active else _store(guard),

@@ -15,9 +15,11 @@ from orbit_net.client import Channel, ConnectionPool
 from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.server import Server, ServerSettings, current_call
 from orbit_net.status import Status
+from orbit_net.telemetry import Metrics
 from support.echo import Echo, EchoStub, RawCodec
 from support.load import burst, compute, offer, status_of
 from support.memory import MemoryConnector, in_memory
+from support.metric_values import counted
 from support.settle import assert_no_leaks, until
 from support.timeouts import HANG
 
@@ -117,6 +119,18 @@ async def test_shed_calls_were_not_executed_and_calls_without_a_deadline_wait():
     assert statuses == {Status.OK: 24, Status.RESOURCE_EXHAUSTED: 56}
     assert service.started == [b""] * 24 + [b"patient"]
     assert current_pacer().shed == 56
+
+
+@virtual
+async def test_queue_delay_and_shed_calls_are_reported():
+    with Metrics() as metrics:
+        async with in_memory(Busy(), **WIDE) as (_, _, stub):
+            await burst(partial(stub.unary, b"", timeout=0.98), 30)
+        assert counted(metrics, "orbit.server.shed") == {(): 6}
+        assert counted(metrics, "orbit.server.queue.delay")[()][0] in range(20, 24)
+    assert "6 shed" in current_pacer().warnings()[0]
+    await anyio.sleep(6)
+    assert current_pacer().warnings() == []
 
 
 @virtual
