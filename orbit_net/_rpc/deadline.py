@@ -62,7 +62,7 @@ class Steps:
         self._end = end
         self._run = run
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any, Any]:
         return self  # it has a generator's methods
 
     def send(self, value: Any = None) -> Any:

@@ -10,6 +10,7 @@ which would also fail a burst that fits its deadline. Here a method sheds only o
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import IntEnum
 from itertools import islice
 from math import exp, inf
 from typing import Any, Final
@@ -34,6 +35,20 @@ _ESSENTIAL: Final = (
     "/etcdserverpb.",
     "/xds.service.orca.",
 )
+
+
+class Lane(IntEnum):
+    """The kinds of waiting work, by priority. Each lane is FIFO."""
+
+    STARTED = 0
+    """Work that a started call waits for, such as its nested calls."""
+    CALLS = 1
+    BACKGROUND = 2
+    """Timers and reminders."""
+
+
+_ROUNDS: Final = (*[Lane.STARTED] * 3, Lane.BACKGROUND, *[Lane.STARTED] * 2, Lane.CALLS, Lane.BACKGROUND)
+"""The lane that goes first in each round, so that none starves."""
 
 
 class Profile:
@@ -98,6 +113,7 @@ class Ticket:
     profile: Profile
     arrived: float
     timeout: float
+    lane: Lane = Lane.CALLS
     waited: float = 0.0
     waiter: Any = None
 
@@ -117,8 +133,10 @@ class StartQueue:
         self.starting = 0.0
         self.budget = BUDGET
         self.reserved_until = -inf
-        self._taken = 0
-        self._interval = 0.0  # between two starts from the queue, smoothed
+        self._lanes: list[dict[Ticket, None]] = [{} for _ in Lane]
+        self._taken = [0] * len(Lane)
+        self._round = 0
+        self._interval = 0.0  # between two starts of calls from the queue, smoothed
         self._started_at = self._burst_at = -inf
 
     def profile(self, name: str) -> Profile:
@@ -151,39 +169,43 @@ class StartQueue:
         # Only half: calls that start together also wait together, and would leave the loop idle.
         self.reserved_until = max(self.reserved_until, now) + seconds / 2
 
-    def add(self, name: str, now: float, timeout: float) -> Ticket | None:
+    def add(self, name: str, now: float, timeout: float, lane: Lane = Lane.CALLS) -> Ticket | None:
         """Queue a call. Return None instead if calls like it are failing, and it would wait as long."""
         profile = self.profile(name)
-        margin, wait = profile.margin(now), len(self.waiting) * self._interval
-        if margin >= timeout / 4 and wait > max(_STANDING, timeout - margin):
+        margin, wait = profile.margin(now), len(self._lanes[lane]) * self._interval
+        if lane is Lane.CALLS and margin >= timeout / 4 and wait > max(_STANDING, timeout - margin):
             profile.note_shed(now, timeout)
             return None
-        self.waiting[ticket := Ticket(profile, now, timeout)] = None
+        ticket = Ticket(profile, now, timeout, lane)
+        self.waiting[ticket] = self._lanes[lane][ticket] = None
         return ticket
 
     def next_round(self, paused: float) -> list[Ticket]:
         """Renew the budget after other tasks have had ``paused`` seconds, and return the tickets that should try."""
         # Other tasks may be busy too. Work then still gets half of the time.
         self.starting, self.budget = 0.0, min(max(BUDGET, paused), _MAX_BUDGET)
-        count, self._taken = 2 * self._taken + 1, 0
-        return list(islice(self.waiting, count))
+        self._round = (self._round + 1) % len(_ROUNDS)
+        lane = next((one for one in (_ROUNDS[self._round], *Lane) if self._lanes[one]), Lane.CALLS)
+        count, self._taken[lane] = 2 * self._taken[lane] + 1, 0
+        return list(islice(self._lanes[lane], count))
 
     def take(self, ticket: Ticket, now: float) -> bool | None:
         """Return True to start the work, False to shed it, or None if it keeps its place for a later round."""
         waited = ticket.waited = now - ticket.arrived
         starts = not ticket.profile.sheds(now, waited, ticket.timeout) and waited < ticket.timeout
         if starts:
-            if self.starting >= self.budget or self.hold(now):
+            if self.starting >= self.budget or (ticket.lane is not Lane.STARTED and self.hold(now)):
                 return None
-            self._interval += (now - max(self._started_at, ticket.arrived) - self._interval) / 32
-            self._started_at = now
-        self._taken += 1
-        del self.waiting[ticket]
+            if ticket.lane is Lane.CALLS:
+                self._interval += (now - max(self._started_at, ticket.arrived) - self._interval) / 32
+                self._started_at = now
+        self._taken[ticket.lane] += 1
+        del self.waiting[ticket], self._lanes[ticket.lane][ticket]
         return starts
 
     def withdraw(self, ticket: Ticket, now: float) -> bool:
         """Remove the ticket of a cancelled call, and return whether it has expired in the queue."""
-        del self.waiting[ticket]
+        del self.waiting[ticket], self._lanes[ticket.lane][ticket]
         expired = now - ticket.arrived > _STANDING and has_timed_out(now - ticket.arrived, ticket.timeout)
         if expired:
             ticket.profile.note_shed(now, ticket.timeout)

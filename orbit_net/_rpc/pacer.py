@@ -24,7 +24,7 @@ from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._rpc.deadline import Steps
-from orbit_net._rpc.overload import BUDGET, MIN_COST, StartQueue, has_timed_out
+from orbit_net._rpc.overload import BUDGET, MIN_COST, Lane, StartQueue, has_timed_out
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -71,11 +71,11 @@ class Pacer(StartQueue):
             self.reserved_until = -inf
         return True
 
-    async def wait(self, name: str, deadline: float | None) -> Ticket | None:
+    async def wait(self, name: str, deadline: float | None, lane: Lane = Lane.CALLS) -> Ticket | None:
         """Wait until work of the method ``name`` may start, which it must do without an await. None means shed it."""
         clock = self.backend.clock
         now = clock()
-        if (ticket := self.add(name, now, inf if deadline is None else deadline - now)) is not None:
+        if (ticket := self.add(name, now, inf if deadline is None else deadline - now, lane)) is not None:
             starts = None
             try:
                 while starts is None:
@@ -109,7 +109,7 @@ class Pacer(StartQueue):
             while self.waiting:
                 await self._pause()
                 paused = stopwatch.now() - began - self.starting
-                while self.waiting and (hold := self.hold(self.backend.clock())):  # noqa: ASYNC110
+                while self.waiting and not self._lanes[Lane.STARTED] and (hold := self.hold(self.backend.clock())):  # noqa: ASYNC110
                     await anyio.sleep(min(hold, BUDGET))  # calls that end return their reservations
                 began, self.spent = stopwatch.now(), 0.0
                 self._wake(self.next_round(paused))
@@ -166,10 +166,10 @@ class Work(Steps):
     """Awaits the coroutine of one call of the method ``name``, and charges its steps to the pacer.
 
     The other arguments are those of ``in_steps``. ``began`` is ``stopwatch.now()`` at the start of the running step,
-    and infinite between steps.
+    and infinite between steps. ``blocked`` is the seconds of the steps that were logged as blocking.
     """
 
-    __slots__ = ("_first", "_later", "_name", "_pacer", "_reserved", "began")
+    __slots__ = ("_first", "_later", "_name", "_pacer", "_reserved", "began", "blocked")
 
     def __init__(
         self,
@@ -183,7 +183,7 @@ class Work(Steps):
         self.work, self._pacer, self._name = work, pacer, name
         self._begin, self._end, self._run = begin, end, run
         self._first = -1.0
-        self._later = self._reserved = 0.0
+        self._later = self._reserved = self.blocked = 0.0
         self.began = inf
         if pacer.profiles and (profile := pacer.profiles.get(name)) is not None and profile.deferred > MIN_COST:
             self._reserved = profile.deferred
@@ -224,6 +224,7 @@ class Work(Steps):
             self._first = seconds
             pacer.starting += seconds
         if seconds > _BLOCKING:
+            self.blocked += seconds
             pacer.report_blocking(self._name, seconds)
 
     def restart(self) -> None:
