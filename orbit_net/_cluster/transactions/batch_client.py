@@ -20,6 +20,7 @@ from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.lru import BoundedDict
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, TransactionVote, Vote
 from orbit_net._cluster.transactions.response import delivery_of
@@ -27,6 +28,7 @@ from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery, after_retries
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.deadline import detached
+from orbit_net._rpc.overload import Burst
 from orbit_net.errors import ConnectionLost, DecodeError, NetworkError, OrbitError, RpcError
 from orbit_net.proto.orbit.transactions import ExchangeRequestProto, ExchangeRequestsProto
 from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub
@@ -51,8 +53,6 @@ _MAX_CHARACTERS: Final = 65_536
 _MAX_PENDING: Final = 1_024
 """Maximum pending requests; further messages use unary calls. The server stops reading at twice this number."""
 _MAX_PER_FRAME: Final = 512
-_BURST: Final = 64
-"""Responses to process before yielding to the event loop."""
 _CHECK_INTERVAL: Final = 1.0
 """Seconds between checks whether the stream is still needed."""
 _IDLE: Final = 60.0
@@ -170,9 +170,10 @@ class Exchange:
     async def _receive(self, stream: ClientStream[ExchangeRequestsProto, ExchangeAnswersProto]) -> None:
         async for frame in stream:
             self._heard = anyio.current_time()
-            for place, number in enumerate(frame.done, 1):
+            burst = Burst()
+            for number in frame.done:
                 self._take(number, None)
-                if not place % _BURST:
+                if burst.is_over(stopwatch.now()):
                     await anyio.lowlevel.checkpoint()
             for answer in frame.answers:
                 self._take(answer.number, answer)

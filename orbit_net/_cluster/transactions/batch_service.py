@@ -15,6 +15,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.lru import BoundedDict
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.transactions.authorization import target_of
 from orbit_net._cluster.transactions.batch_client import next_frame
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
@@ -22,6 +23,7 @@ from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Co
 from orbit_net._cluster.transactions.participants import DurableParticipants
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
 from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.overload import Burst
 from orbit_net.errors import OrbitError
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageRequest,
@@ -62,8 +64,6 @@ _MAX_TIMEOUT: Final = 3_600.0
 """Maximum request timeout in seconds."""
 _PREPARED: Final = 4_096
 """Prepared requests per stream that can be committed by number. Older ones need a full Commit message."""
-_BURST: Final = 64
-"""Requests to process before yielding to the event loop."""
 _MAX_RESPONSE: Final = 4_096
 """Maximum characters in one response, which can contain an actor's state. A longer one needs a unary call."""
 _FRAME: Final = 65_536
@@ -172,11 +172,12 @@ class _Session:
         for number in frame.commits:
             self._pending += 1
             self._commit(number)
-        for place, request in enumerate(frame.requests, 1):
+        burst = Burst()
+        for request in frame.requests:
             self._pending += 1
             if not self._handle_inline(caller, request):
                 self._begin_call(request)
-            if not place % _BURST:
+            if burst.is_over(stopwatch.now()):
                 await anyio.lowlevel.checkpoint()
                 self._now = anyio.current_time()
         while self._pending >= _MAX_PENDING:
