@@ -76,7 +76,7 @@ class RaftConfig:
 
     Args:
         election_timeout: Range of the randomised election timeout. The default, 150 to 300 ms, is that of the Raft
-            paper (§9.3) and suits one data centre.
+            paper (§9.3) and suits one data centre. A ``NodeConfig`` without a ``RaftConfig`` uses up to 1 to 2 s.
         heartbeat_interval: Time between the leader's heartbeats. The default tolerates two lost heartbeats.
         tick: Resolution of both timers. Followers learn of a commit within two ticks.
         snapshot_threshold: Applied entries after which the log is compacted; 64 MiB of entries also trigger it. Half of

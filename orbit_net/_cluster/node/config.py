@@ -12,7 +12,7 @@ from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.feature_settings import ParticipantConfig, RaftConfig, TransactionConfig
 from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
-from orbit_net._cluster.node.keys import KEYS, PEERS, SECTIONS
+from orbit_net._cluster.node.keys import KEYS, NODE_RAFT, PEERS, SECTIONS
 from orbit_net._cluster.node.kinds import WrongValue
 from orbit_net._cluster.node.sections import (
     MEMORY,
@@ -68,7 +68,7 @@ class NodeConfig:
     web: WebSettings | None = None
     transport: TransportConfig = field(default_factory=TransportConfig)
     actors: ActorSettings = field(default_factory=ActorSettings)
-    raft: RaftConfig = field(default_factory=RaftConfig)
+    raft: RaftConfig = field(default_factory=lambda: NODE_RAFT)
     transactions: TransactionConfig = field(default_factory=TransactionConfig)
     participants: ParticipantConfig = field(default_factory=ParticipantConfig)
     telemetry: TelemetrySettings = field(default_factory=TelemetrySettings)
@@ -83,6 +83,8 @@ class NodeConfig:
         except WrongValue as error:
             raise invalid_argument(f"NodeConfig.peers{error.item}", error.value, error.allowed) from None
         object.__setattr__(self, "peers", ReadOnlyDict(peers))
+        if self.raft is NODE_RAFT:
+            object.__setattr__(self, "raft", RaftConfig(election_timeout=_election_timeout(self._value)))
         mistakes = [ConfigIssue(keys[0], text) for keys, text in _contradictions(self._value, frozenset())]
         if mistakes:
             raise ConfigValidationError(mistakes)
@@ -160,11 +162,23 @@ class NodeConfig:
         return found
 
 
+def _election_timeout(value: Callable[[str], Any]) -> tuple[float, float]:
+    """Return a node's default election timeout. An election must fit into a lease and into a proposal."""
+    low = min(NODE_RAFT.election_timeout[0], value("raft.proposal_timeout") / 5)
+    if value("directory.kind") == "raft":
+        low = min(low, value("directory.lease") / 10)
+    is_alone = len(value(PEERS)) <= 1 and not value("node.joins")  # it would only start later
+    shortest = RaftConfig().election_timeout
+    return shortest if is_alone or low < shortest[0] else (low, 2 * low)
+
+
 def _section(section: str, settings: Mapping[str, Setting]) -> Any:
     """Build the settings object of one section."""
     names = [name for name in KEYS if name.startswith(f"{section}.")]
     # Pass only the keys that were set: a default may depend on the other values.
     given = {name.partition(".")[2]: settings[name].value for name in names if settings[name].place != "default"}
+    if section == "raft":
+        given.setdefault("election_timeout", _election_timeout(lambda name: settings[name].value))
     made = SECTIONS[section](**given)
     if section == "web":
         return made.web_settings()

@@ -85,6 +85,9 @@ class Key:
 _TIME: Final = Span()
 _MAYBE: Final = Span(optional=True)
 
+NODE_RAFT: Final = RaftConfig(election_timeout=(1.0, 2.0))
+"""A node's defaults. Its election timeout is etcd's, and outlasts the garbage collector: 0.65 s at 20,000 actors."""
+
 _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
     "server": {
         "max_concurrent_streams": (Count(), "concurrent calls per connection"),
@@ -120,7 +123,10 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "max_turn": (_MAYBE, "a method that runs for longer is cancelled"),
     },
     "raft": {
-        "election_timeout": (SpanRange(), "range of the random election timeout"),
+        "election_timeout": (
+            SpanRange(),
+            "range of the random election timeout; shorter by default without peers, or to fit a short lease",
+        ),
         "heartbeat_interval": (_TIME, "interval between a leader's heartbeats"),
         "tick": (_TIME, "resolution of the election and heartbeat timers"),
         "snapshot_threshold": (Count(), "entries after which the log is compacted"),
@@ -147,7 +153,7 @@ def _keys() -> Iterator[Key]:
             about = "the cluster's nodes, including this one, by name and address"
             yield Key(PEERS, Table(HostPort()), about, {})
         if section in _OF_PARTS:
-            defaults = settings()
+            defaults = NODE_RAFT if settings is RaftConfig else settings()
             for name, (kind, about) in _OF_PARTS[section].items():
                 yield Key(f"{section}.{name}", kind, about, getattr(defaults, name))
         else:

@@ -375,3 +375,22 @@ def test_toml_keys_map_to_their_lines_despite_comments_and_multiline_values():
 
 def test_toml_key_lines_are_correct_with_crlf_line_endings():
     assert lines_of("[a]\r\n\r\nb = 1\r\n") == {("a",): 1, ("a", "b"): 3}
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, (1, 2)),
+        ({"raft": {"snapshot_threshold": 5}}, (1, 2)),
+        ({"raft": {"election_timeout": [0.15, 0.3]}}, (0.15, 0.3)),
+        ({"raft": {"proposal_timeout": "1s"}}, (0.2, 0.4)),
+        ({"directory": {"kind": "raft", "lease": 3}}, (0.3, 0.6)),
+        ({"peers": {}}, (0.15, 0.3)),
+    ],
+)
+def test_default_election_timeout_outlasts_a_garbage_collection_where_it_fits(given, expected):
+    sections = {"node": {"name": "a", "data": "a"}, "peers": {"a": "a:1", "b": "b:1"}} | given
+    config = NodeConfig.load(environment={}, **sections)
+    assert config.raft.election_timeout == expected
+    if "raft" not in given:
+        assert NodeConfig(node=config.node, peers=config.peers, directory=config.directory) == config
