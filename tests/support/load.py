@@ -6,7 +6,7 @@ from random import Random
 
 import anyio
 
-from orbit_net.errors import RpcError
+from orbit_net.errors import OrbitError, RpcError
 from orbit_net.status import Status
 from support.seeding import SEED
 
@@ -26,6 +26,8 @@ async def status_of(call):
         await call()
     except RpcError as error:
         return error.status
+    except OrbitError as error:
+        return type(error)
     return Status.OK
 
 

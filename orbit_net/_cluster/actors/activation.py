@@ -17,20 +17,27 @@ from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecyc
 from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
-from orbit_net._cluster.actors.mailbox import Mailbox
+from orbit_net._cluster.actors.leased_work import LeasedWork
+from orbit_net._cluster.actors.mailbox import OVERLOADED, Mailbox
+from orbit_net._cluster.actors.reply_to import BLOCKED, LOST
 from orbit_net._cluster.actors.runner import INTERRUPTED
+from orbit_net._cluster.model.message import REMIND
+from orbit_net._rpc.overload import Lane
+from orbit_net._rpc.pacer import Work, current_pacer
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from anyio.abc import TaskGroup
 
     from orbit_net._cluster.actors.actor_type import ActorType
     from orbit_net._cluster.actors.mailbox import Turn
+    from orbit_net._cluster.actors.quarantine import Quarantine
     from orbit_net._cluster.actors.runner import Runner
     from orbit_net._cluster.actors.settings import ActorSettings
+    from orbit_net._rpc.overload import Ticket
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, InvocationResult
 
@@ -39,6 +46,8 @@ Result = TypeVar("Result")
 _log = logging.getLogger("orbit_net.messaging")
 
 _LEASE: Final = "the node lost its lease before the method started"
+_BLOCKED: Final = InvocationFailure(BLOCKED, LOST)
+_BACKED_OFF: Final = Failure("the method is backed off, because it has blocked the event loop of its node", full=True)
 
 
 class Phase(Enum):
@@ -58,7 +67,7 @@ class Activation:
     """Runs one turn (method invocation) at a time, in mailbox order.
 
     A started turn runs to completion even if its caller has gone, so that a caller cannot interrupt a state change. A
-    turn whose caller has gone or timed out before it started is skipped.
+    turn whose caller has gone or timed out before it started is skipped. Turns and hooks start through the pacer.
 
     With a ``claim``, the actor is valid only while the node's lease is. The lease is checked before each turn. A result
     produced after it expired is discarded, because the next activation may have started without it.
@@ -71,10 +80,13 @@ class Activation:
     __slots__ = (
         "_actor",
         "_cancel_result",
-        "_clock",
+        "_current",
         "_group",
+        "_has_waited",
         "_interleaved",
         "_life",
+        "_pacer",
+        "_quarantine",
         "_reported",
         "_runner",
         "_running",
@@ -83,6 +95,7 @@ class Activation:
         "_work",
         "actor_type",
         "claim",
+        "clock",
         "is_moving",
         "late",
         "mailbox",
@@ -99,17 +112,23 @@ class Activation:
         settings: ActorSettings,
         claim: ActorClaim | None,
         running: dict[Activation, tuple[str, float]],
+        quarantine: Quarantine,
     ) -> None:
         self.reference = reference
         self.actor_type = actor_type
         self.claim = claim
         self.phase = Phase.ALIVE
         self.quiet_since: float | None = None
-        self.mailbox = Mailbox()
         self.is_moving = False
+        self.mailbox = Mailbox(report_shed)
         self.late: list[Turn] = []
         self._settings = settings
-        self._clock = current_backend().clock
+        self.clock = current_backend().clock
+        self._pacer = current_pacer()
+        self._quarantine = quarantine
+        self._current: Work | None = None
+        self._has_waited = False
+        """Whether the next turn has passed the pacer already, for ``on_activate``."""
         self._life = anyio.CancelScope()
         self._running = running
         """Shared by all activations: the method or hook that each runs now and its start time, the oldest first."""
@@ -135,13 +154,18 @@ class Activation:
         """Whether the actor is active and has no running or queued turn."""
         return self.quiet_since is not None and self.phase is Phase.ALIVE
 
+    @property
+    def is_held(self) -> bool:
+        """Whether the running turn could continue, but waits for the pacer."""
+        return isinstance(self._current, LeasedWork) and self._current.is_held
+
     def sweep(self) -> None:
         """Drop queued turns whose callers have timed out or disconnected."""
         self.mailbox.sweep(anyio.current_time())
 
     def let_go(self) -> None:
         """Drop queued turns whose caller's stream has ended."""
-        self.mailbox.let_go()
+        self.mailbox.let_go(self.clock())
         late, self.late[:] = self.late[:], [turn for turn in self.late if turn.reply_to.wanted]
         for turn in late:
             if not turn.reply_to.wanted:
@@ -218,7 +242,7 @@ class Activation:
 
     def is_lost(self) -> bool:
         """Return whether the node's lease has expired; if so, fail all queued turns."""
-        if self.claim is None or not self.claim.incarnation.is_over(self._clock()):
+        if self.claim is None or not self.claim.incarnation.is_over(self.clock()):
             return False
         if self.phase in (Phase.ALIVE, Phase.CLOSING):
             self.phase = Phase.LOST
@@ -239,7 +263,11 @@ class Activation:
                 if await self._activate():
                     self._emit_lifecycle(begins=True)
                     await self._serve()
-                    await self._shutdown_step("on_deactivate", self._deactivate)
+                    if hasattr(self._actor, "on_deactivate"):
+                        await self._pace_hook("on_deactivate")
+                    await self._shutdown_step(
+                        "on_deactivate", partial(self._run_hook, "on_deactivate", self._deactivate)
+                    )
                     _log.debug("actor %s is deactivated", self.reference, extra={"actor": str(self.reference)})
                 await self._shutdown_step("the release", partial(release, self.reference))
         except BaseException:
@@ -273,8 +301,17 @@ class Activation:
         if (unavailable := await self._runner.load()) is not None:
             self._fail_queued(unavailable)
             return False
-        if self.is_lost():
+        if not self.actor_type.has_on_activate:
+            await self._pace_hook("on_activate")  # not shed: releasing the actor would cost more than creating it
+        elif not await self._pace_activation():
+            self.close()
             return False
+        if self._quarantine.holds(self.reference, "on_activate", self.clock()):
+            self._fail_queued(_BACKED_OFF)
+            return False
+        return not self.is_lost() and await self._run_hook("on_activate", self._create)
+
+    async def _create(self) -> bool:
         # The callers of the queued turns also wait for any actor that the hook invokes.
         waiting = self._runner.start_hook(self.mailbox.turns)
         calling.set(waiting)
@@ -383,47 +420,77 @@ class Activation:
                 return
 
     async def _run_turns(self) -> None:
-        runner, take, turns = self._runner, self._runner.take, self.mailbox.turns
-        leased, clock = self.claim is not None, self._clock
-        now = clock()
+        runner, take = self._runner, self._runner.take
+        leased, clock = self.claim is not None, self.clock
         idle_since = None
-        # A turn that arrives at an idle actor cannot have expired, so the clock is not read again for it.
         while not (leased and self.is_lost()):
-            turn = take(now)
+            turn = take(now := clock())
             if turn is not None:
-                self._running[self] = turn.invocation.method, clock()
-                await self._run_turn(turn)
+                await self._run_turn(turn, now)
                 if self._cancel_result is not INTERRUPTED:
                     return  # the method finished despite its cancellation, which must not hit the next one
                 if not turn.background:
                     idle_since = None
-                if turns:
-                    now = clock()
             elif runner.is_locked:
                 await self._work.wait()
-                now = clock()
             elif self.phase is not Phase.ALIVE:
                 return
             else:
-                now = clock()
                 self.quiet_since = now if idle_since is None else idle_since
                 await self._work.wait()
                 idle_since, self.quiet_since = self.quiet_since, None
 
-    async def _run_turn(self, turn: Turn) -> None:
+    async def _run_turn(self, turn: Turn, now: float) -> None:
+        runner, ticket = self._runner, None
+        if (loading := runner.prepare(turn)) is not None:
+            if not await self._prepare(turn, loading):
+                return
+            now = self.clock()
+        method = runner.method_of(turn)
+        if self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
+            turn.reply_to.answer(_BACKED_OFF)
+            return
+        if not self._pacer.is_open():
+            self.mailbox.turns.appendleft(turn)
+            if (ticket := await self._pace_head(method)) is None:
+                return
+            self.mailbox.turns.popleft()
+            now = self.clock()
+        self._running[self], self._has_waited = (turn.invocation.method, now), False
         result: InvocationResult | Failure | None = None
         report = None if observed.actors is None else _report(turn)
+        work = self._current = self._timed(method, runner.run(turn))
         try:
-            result = await self._runner.run(turn)
+            result = await work
         except BaseException:
             result = self._cancel_result
             raise
         finally:
             self._running.pop(self, None)
+            self._current = None
+            if self._finish(work, method, ticket, failed=not isinstance(result, InvocationValue)):
+                runner.back_off(work.blocked)
+                result = _BLOCKED if result is INTERRUPTED else result
             if result is not None:
                 turn.reply_to.answer(result)
             if report is not None:
                 report.end("value" if isinstance(result, InvocationValue) else "failure")
+
+    async def _prepare(self, turn: Turn, loading: Awaitable[Failure | InvocationFailure | None]) -> bool:
+        """Wait for the state that a turn needs, and return whether the turn should still run."""
+        self._running[self] = turn.invocation.method, self.clock()
+        failure = None
+        try:
+            failure = await loading
+        except BaseException:
+            failure = self._cancel_result
+            raise
+        finally:
+            if (failure := self.end_cancellable() or failure) is not None:
+                turn.reply_to.answer(failure)
+                if (report := _report(turn)) is not None:
+                    report.end("failure")
+        return failure is None and self.mailbox.is_due(turn, self.clock())
 
     def end_cancellable(self) -> InvocationFailure | None:
         """Keep the rest of the running turn from being cancelled. If it was, or the lease has expired, return why."""
@@ -441,6 +508,67 @@ class Activation:
             self._scope = outer
         failure, self._cancel_result = self.end_cancellable(), INTERRUPTED
         return failure or result
+
+    # --- pacing ----------------------------------------------------------------------------------
+
+    async def _pace(self, turn: Turn, method: str) -> Ticket | None:
+        """Wait until the pacer starts a turn. None means that it is shed."""
+        if self._has_waited or turn.calling_actor is not None:
+            lane, self._has_waited = Lane.STARTED, False
+        else:
+            lane = Lane.BACKGROUND if turn.background or turn.invocation.method == REMIND else Lane.CALLS
+        return await self._pacer.wait(f"{self.actor_type.name}.{method}", turn.deadline, lane)
+
+    async def _pace_head(self, method: str) -> Ticket | None:
+        """Wait until the first queued turn may start. None means that it has left the mailbox instead.
+
+        It stays queued meanwhile, so that a drain, a lost lease and ``max_turn`` treat it as not started.
+        """
+        turns = self.mailbox.turns
+        ticket = await self._pace(turn := turns[0], method)
+        if self.is_lost() or not turns or turns[0] is not turn:
+            return None
+        if ticket is None:
+            turn.reply_to.answer(OVERLOADED)
+        elif self.mailbox.is_due(turn, self.clock()):
+            return ticket
+        turns.popleft()
+        return None
+
+    async def _pace_activation(self) -> bool:
+        """Wait until ``on_activate`` may start, and return whether a turn still needs it."""
+        self.sweep()
+        while self.mailbox.turns:
+            if self._pacer.is_open() or await self._pace_head("on_activate"):
+                self._has_waited = True
+                return True
+            self.sweep()
+        return False
+
+    async def _pace_hook(self, name: str) -> None:
+        if not self._pacer.is_open():
+            await self._pacer.wait(f"{self.actor_type.name}.{name}", None, Lane.STARTED)
+
+    async def _run_hook(self, name: str, hook: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+        work = self._timed(name, hook())
+        try:
+            result: Result = await work
+        finally:
+            self._finish(work, name, None, failed=False)
+        return result
+
+    def _timed(self, method: str, call: Coroutine[Any, Any, Any]) -> Work:
+        return (Work if self.claim is None else LeasedWork)(call, self._pacer, f"{self.actor_type.name}.{method}")
+
+    def _finish(self, work: Work, method: str, ticket: Ticket | None, *, failed: bool) -> bool:
+        """Account for ended work. If it has cost the lease, back its method off and return True."""
+        work.finish(ticket, failed)
+        if not (work.blocked and self.is_lost()):
+            return False
+        seconds = self._quarantine.add(self.reference, method, work.blocked, self.clock())
+        text = "%s.%s blocked the event loop, and the node's lease expired; it is backed off for %.0f s"
+        _log.warning(text, self.reference, method, seconds, extra={"actor": str(self.reference)})
+        return True
 
     # --- re-entrant turns ------------------------------------------------------------------------
 
@@ -468,15 +596,20 @@ class Activation:
             self.quiet_since = anyio.current_time()
 
     async def _run_reentrant(self, turn: Turn) -> None:
-        result: InvocationResult | Failure = INTERRUPTED
-        report, limit = _report(turn), self._settings.max_turn
+        result: InvocationResult | Failure | None = INTERRUPTED
+        report, limit, method = _report(turn), self._settings.max_turn, turn.invocation.method
+        work = ticket = None
         working_task.set(anyio.get_current_task().id)
         try:
-            if not turn.reply_to.wanted:
-                dropped(turn.reply_to)
+            if not self._pacer.is_open() and (ticket := await self._pace(turn, method)) is None:
+                result = OVERLOADED
+            elif not self.mailbox.is_due(turn, now := self.clock()):
+                result = None
+            elif self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
+                result = _BACKED_OFF
             elif not self.is_lost():
                 with anyio.move_on_after(limit) as scope:
-                    result = await self._runner.run_reentrant(turn)
+                    result = await (work := self._timed(method, self._runner.run_reentrant(turn)))
                 if self.is_lost():
                     result = INTERRUPTED
                 elif scope.cancelled_caught:
@@ -485,12 +618,21 @@ class Activation:
         finally:
             self._interleaved -= 1
             self._touch()
-            turn.reply_to.answer(result)
+            if work is not None and self._finish(work, method, ticket, failed=not isinstance(result, InvocationValue)):
+                result = _BLOCKED
+            if result is not None:
+                turn.reply_to.answer(result)
             if report is not None:
                 report.end("value" if isinstance(result, InvocationValue) else "failure")
 
     def __repr__(self) -> str:
         return f"<Activation {self.reference} {self.phase.value}, {self.size} waiting>"
+
+
+def report_shed(turn: Turn) -> None:
+    """Count a turn that has waited too long for its actor."""
+    reference = turn.invocation.reference
+    current_pacer().report_shed(f"{reference.addressable_type}.{turn.invocation.method}", "its actor is busy")
 
 
 def _report(turn: Turn) -> InvocationReport | None:

@@ -23,6 +23,7 @@ from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.mailbox import Turn
+from orbit_net._cluster.actors.quarantine import Quarantine
 from orbit_net._cluster.actors.reply_to import LOST
 from orbit_net._cluster.actors.runner import PlainRunner
 from orbit_net._cluster.actors.settings import ActorSettings
@@ -139,6 +140,7 @@ class ActorServer(Openable):
         self._types: dict[str, ActorType] = {}
         self._activations: dict[AddressableReference, Activation] = {}
         self._running: dict[Activation, tuple[str, float]] = {}
+        self._quarantine = Quarantine()
         self._tasks = TaskOwner("an actor server")
         self._emptied = Signal()
         self._leaving = Signal()
@@ -322,7 +324,7 @@ class ActorServer(Openable):
                 turn = activation, self._running[activation]
                 logged.add(turn)
                 reason = f"{name} was cancelled after running for more than {limit:g} s (actors.max_turn)"
-                if age >= limit and activation.cancel_turn(refusal(reason)):
+                if age >= limit and not activation.is_held and activation.cancel_turn(refusal(reason)):
                     _log.warning("%s was cancelled: it exceeded actors.max_turn, %g s", name, limit, extra=extra)
                 elif turn not in previous:
                     text = "slow turn: %s has been running for %.1f s, and %d invocations are queued behind it"
@@ -383,7 +385,7 @@ class ActorServer(Openable):
             reason = f"the mailbox of {reference} is full ({activation.size} invocations, actors.max_mailbox)"
             _refuse(invocation, reply_to, Failure(reason, full=True))
             return
-        activation.add(Turn(invocation, reply_to))
+        activation.add(Turn(invocation, reply_to, None, False, activation.clock()))
 
     def _activate(
         self, reference: AddressableReference, actor_type: ActorType, reply_to: ReplyTo, claim: ActorClaim | None
@@ -400,7 +402,7 @@ class ActorServer(Openable):
             reason = f"no capacity for another actor: {len(self._activations)} are active{of}"
             return Failure(reason, full=True)
         runner = self._runners[actor_type.name]
-        activation = Activation(reference, actor_type, runner, self.settings, claim, self._running)
+        activation = Activation(reference, actor_type, runner, self.settings, claim, self._running, self._quarantine)
         self._activations[reference] = activation
         if client is not None:
             self._quota.enter(client, activation)

@@ -260,6 +260,7 @@ class ActorType:
         self.make: Callable[[AddressableReference], Any] = actor_class if factory is None else factory
         self._methods = _methods_of(actor_class, local)
         self.invocable = frozenset(self._methods)
+        self.has_on_activate = hasattr(actor_class, "on_activate")
         self.reentrant = marks_of(actor_class).reentrant
         if not self._methods:
             raise ConfigurationError(f"the actor type {name!r} has no public async method")

@@ -15,12 +15,14 @@ from orbit_net._cluster.actors.failure import error_of
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, oversize
 from orbit_net._cluster.actors.reply_to import (
     ABORTED,
+    BLOCKED,
     CONFLICT,
     DEADLOCK,
     LOST,
     PLATFORM,
     SAVE_FAILED,
     SAVE_IN_DOUBT,
+    SHED,
     STALE,
     TIMED_OUT,
 )
@@ -116,7 +118,7 @@ class Invoker:
         if caller is not None:
             _check_chain(invocation, caller, self.reentrant)
             wait = self._deadlocks.add(caller, invocation.reference, now)
-        attempts, lost_nodes, may_have_run = 0, 0, False
+        attempts, lost_nodes, blocked, may_have_run = 0, 0, 0, False
         refused_in = 0.0  # seconds that the last overload rejection took
         last: OrbitError | None = None
         outcome: str | OrbitError | None
@@ -151,6 +153,10 @@ class Invoker:
                         return outcome
                     last = outcome
                     may_have_run = may_have_run or pending.may_have_run
+                    if str(last) == SHED:  # a retry would have even less time, and would follow later calls
+                        self._check(invocation, until, last, until, may_have_run=may_have_run)
+                    if (blocked := blocked + (str(last) == BLOCKED)) > 1:  # once may be a paused process
+                        raise last
                 # It did not reach an actor, so the cached owner may be stale.
                 self.directory.forget(invocation.reference)
                 refused_in = anyio.current_time() - asked if isinstance(last, Overloaded) else 0.0

@@ -39,6 +39,14 @@ CONFLICT: Final = "orbit_net: transaction conflict"
 ABORTED: Final = "orbit_net: transaction aborted"
 """The platform of a transaction that was aborted because one of its calls failed."""
 
+# Callers recognise the following texts. Those of earlier releases retry such responses like any other.
+
+SHED: Final = "the actor or its node is overloaded: the invocation was not executed, and is safe to retry"
+"""The description of a ``Failure`` for an invocation that could not finish before its deadline."""
+
+BLOCKED: Final = "the method blocked the event loop until its node lost its lease"
+"""The description of a LOST invocation that may stop the next node too."""
+
 
 class ReplyTo(Protocol):
     """The receiver of one request's response. Its members never block."""

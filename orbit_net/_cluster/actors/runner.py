@@ -13,7 +13,7 @@ from orbit_net._cluster.actors.reply_to import LOST
 from orbit_net.model import InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.chain import WaitingTurn
@@ -54,6 +54,15 @@ class Runner(Protocol):
 
     async def finish_hook(self, name: str) -> Failure | InvocationFailure | None:
         """Apply the changes of the hook that has just returned, or return why that failed."""
+
+    def prepare(self, turn: Turn) -> Awaitable[Failure | InvocationFailure | None] | None:
+        """Return what to await before a turn can start, if anything. That returns the response if it fails."""
+
+    def method_of(self, turn: Turn) -> str:
+        """Return the name of the method that a prepared turn calls."""
+
+    def back_off(self, blocked: float) -> None:
+        """Postpone the last turn's reminder, if any: it cost the lease by blocking for ``blocked`` seconds."""
 
     async def run(self, turn: Turn) -> InvocationResult | Failure | None:
         """Run a turn and return its response, or None if the turn will be delivered again."""
@@ -98,6 +107,16 @@ class PlainRunner:
         return WaitChain(self._activation.reference, asked, self._activation.claim)
 
     async def finish_hook(self, name: str) -> None:
+        """Do nothing."""
+
+    def prepare(self, turn: Turn) -> None:
+        """Do nothing."""
+
+    def method_of(self, turn: Turn) -> str:
+        """Return the invoked method."""
+        return turn.invocation.method
+
+    def back_off(self, blocked: float) -> None:
         """Do nothing."""
 
     async def run(self, turn: Turn) -> InvocationResult:

@@ -24,7 +24,7 @@ class Caller:
 
 def box(*callers):
     """Return a mailbox in which they wait, the first one first."""
-    mailbox = Mailbox()
+    mailbox = Mailbox(lambda turn: None)
     for caller in callers:
         mailbox.turns.append(Turn(None, caller, None))
     return mailbox
@@ -39,11 +39,11 @@ def test_mailbox_serves_the_oldest_call_first():
     assert names(box(*map(Caller, "abcd")), 0) == "abcd"
 
 
-def test_mailbox_switches_to_lifo_after_a_missed_deadline_until_empty():
+def test_mailbox_keeps_its_order_after_a_missed_deadline():
     callers = [Caller("a", 5), Caller("b", 5), *map(Caller, "cde")]
     mailbox = box(*callers)
     assert mailbox.take(4).reply_to.name == "a"
-    assert names(mailbox, 6) == "edc"
+    assert names(mailbox, 6) == "cde"
     assert [len(caller.answers) for caller in callers] == [0, 1, 0, 0, 0]
     assert isinstance(callers[1].answers[0], Failure)
     for caller in map(Caller, "fg"):
@@ -72,7 +72,7 @@ STEPS = st.lists(st.one_of(st.floats(0, 10).map(lambda until: ("add", until)), s
 @pytest.mark.slow
 @given(STEPS, st.lists(st.floats(0, 1)))
 def test_every_mailbox_entry_is_run_or_rejected_exactly_once(steps, waits):
-    mailbox, callers, turns, now = Mailbox(), [], [], 0.0
+    mailbox, callers, turns, now = Mailbox(lambda turn: None), [], [], 0.0
     for step, wait in zip([*steps, *["take"] * len(steps)], [*waits, *[0.0] * 2 * len(steps)], strict=False):
         now += wait
         if step == "take":

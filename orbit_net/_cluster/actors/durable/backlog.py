@@ -12,8 +12,6 @@ PAGE: Final = 256
 """Index entries in one read, and in the queue of one cohort."""
 _RECENT: Final = 5_000
 """Milliseconds for which a due reminder belongs to the cohort of its second."""
-_MIN_STARTING: Final = 8
-_INITIAL_STARTING: Final = 128
 _MAX_STARTING: Final = 512
 _CAPACITY: Final = 6_144
 _LINK_COST: Final = 8
@@ -54,20 +52,16 @@ class Budget:
     Both limits are dynamic thresholds, as in a switch's shared buffer (Choudhury and Hahne, 1998): a cohort's limit is
     proportional to the unused capacity, so some remains for the next cohort. Alone, a cohort gets half of the starting
     invocations and 60 % of the capacity, and a type gets 75 %.
-
-    The number of starting invocations is a congestion window, as in TCP: it doubles with each round that makes
-    progress, and falls while the node is short of CPU. A burst would otherwise keep it from renewing its lease.
     """
 
     def __init__(self) -> None:
-        self._window = _INITIAL_STARTING
         self._starting = self._used = 0
         self._starting_by: Counter[Cohort] = Counter()
         self._used_by: Counter[Cohort | str] = Counter()
 
     def admits(self, cohort: Cohort) -> bool:
         """Return whether an invocation of this cohort may start."""
-        if self._starting_by[cohort] >= self._window - self._starting:
+        if self._starting_by[cohort] >= _MAX_STARTING - self._starting:
             return False
         free, own = _CAPACITY - self._used, self._used_by[cohort]
         if not own and free > _CAPACITY // 8:
@@ -80,14 +74,6 @@ class Budget:
         self._count(permit, 1)
         return permit
 
-    def widen(self) -> None:
-        """Record that a starting invocation has made progress."""
-        self._window = min(self._window + 2, _MAX_STARTING)
-
-    def narrow(self) -> None:
-        """Record that a starting invocation has met an overloaded event loop."""
-        self._window = max(self._window * 7 // 8, _MIN_STARTING)
-
     def mark_slow(self, permit: Permit, *, is_local: bool) -> None:
         """Count an invocation as slow. ``is_local`` is whether its actor is on this node."""
         self._count(permit, -1)
@@ -97,8 +83,6 @@ class Budget:
     def release(self, permit: Permit) -> None:
         """Stop counting an invocation."""
         self._count(permit, -1)
-        if not self._used:
-            self._window = min(self._window, _INITIAL_STARTING)
 
     def _count(self, permit: Permit, sign: int) -> None:
         cohort, cost, starting = permit.cohort, sign * permit.cost, sign * permit.is_starting

@@ -10,7 +10,8 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._cluster.actors.durable.document import Document
-from orbit_net._cluster.actors.reply_to import CONFLICT, SETTLED
+from orbit_net._cluster.actors.quarantine import backoff_after
+from orbit_net._cluster.actors.reply_to import BLOCKED, CONFLICT, SETTLED
 from orbit_net.model import InvocationValue
 
 if TYPE_CHECKING:
@@ -106,6 +107,15 @@ def due_reminder(document: Document, now: int) -> tuple[str, Reminder] | None:
     """Return the earliest reminder with its name, if it is due."""
     earliest = min(document.reminders.items(), key=lambda item: item[1].next_attempt, default=None)
     return earliest if earliest is not None and earliest[1].next_attempt <= now else None
+
+
+def after_blocking(before: Document, name: str, fired: Reminder, blocked: float, now: int) -> Document | None:
+    """Return the document that postpones a reminder which has cost a lease, or None if it has since been replaced."""
+    reminder = before.reminders.get(name)
+    if reminder is None or (reminder.method, reminder.due) != (fired.method, fired.due):
+        return None
+    seconds = max(reminder.backoff(), backoff_after(blocked, reminder.failures if reminder.error == BLOCKED else 0))
+    return before.with_reminder(name, reminder._replace(error=BLOCKED).postponed(seconds, now, failed=True))
 
 
 def after_failed_reminder(before: Document, name: str, failure: InvocationFailure, now: int) -> Document:

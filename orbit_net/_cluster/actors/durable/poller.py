@@ -17,6 +17,7 @@ from orbit_net._cluster.actors.durable.reminders import CLOCK_STEP
 from orbit_net._cluster.model.message import REMIND
 from orbit_net._cluster.state.ids import reference_of
 from orbit_net._cluster.state.store import Due
+from orbit_net._rpc.pacer import current_pacer
 from orbit_net.errors import OrbitError
 from orbit_net.model import Invocation, NodeStatus
 
@@ -40,7 +41,7 @@ _MAX_BACKLOGS: Final = 8
 _SLOW: Final = 0.25
 """Seconds after which an invocation counts as slow."""
 _MAX_LAG: Final = 0.1
-"""Seconds by which a timer may be late before the event loop counts as overloaded."""
+"""Seconds by which a timer or a turn may be late before the event loop counts as overloaded."""
 _GAP: Final = 0.01
 """Minimum seconds between two reads of the index."""
 _MARK_INTERVAL: Final = 10.0
@@ -304,23 +305,18 @@ class ReminderPoller:
             """Let a slow invocation make way for the next, unless it is waiting for the CPU or the directory."""
             nonlocal cancel_timer
             now, is_local = anyio.current_time(), host.node.actors.hosts(reference)
-            if now - due > _MAX_LAG:
-                budget.narrow()
-            elif is_local or host.is_placed(reference):
+            is_busy = max(now - due, current_pacer().delay(now)) > _MAX_LAG
+            if not is_busy and (is_local or host.is_placed(reference)):
                 budget.mark_slow(permit, is_local=is_local)
-                budget.widen()
                 self._freed.set()
                 return
             cancel_timer = host.call_later(_SLOW, partial(check, now + _SLOW))
 
-        due = anyio.current_time() + _SLOW
-        cancel_timer = host.call_later(_SLOW, partial(check, due))
+        cancel_timer = host.call_later(_SLOW, partial(check, anyio.current_time() + _SLOW))
         try:
             if not await self._invoke(actor, reference):
                 self._failed[actor] = anyio.current_time() + _RETRY
                 self._poll_in(_RETRY)
-            elif anyio.current_time() < due:
-                budget.widen()
         finally:
             cancel_timer()
             if self._waking.pop(actor):

@@ -14,7 +14,7 @@ from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
-from orbit_net._cluster.actors.reply_to import SETTLED, STALE
+from orbit_net._cluster.actors.reply_to import BLOCKED, SETTLED, STALE
 from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import (
@@ -128,6 +128,7 @@ class DurableRef(ActorRef):
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
         node, timeout, started, attempts = self._host.node, self.timeout, self._host.timers.now(), 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
+        blocked = 0
         while True:
             invocation = DurableInvocation(self.reference, method, arguments, signature=signature, header=header.text())
             try:
@@ -139,7 +140,8 @@ class DurableRef(ActorRef):
                 timeout = min(started + limit, inherited_deadline.get() or inf) - anyio.current_time() - delay
                 lost = isinstance(error, ConnectionLost)
                 stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
-                if timeout <= 0 or not (lost or stale):
+                blocked += str(error) == BLOCKED  # once may be a paused process
+                if timeout <= 0 or blocked > 1 or not (lost or stale):
                     if in_doubt and not _is_conclusive(error):
                         kind = OrbitTimeout if isinstance(error, OrbitTimeout) else ConnectionLost
                         text = f"an earlier attempt of {self.reference}.{method} may have been applied"

@@ -40,7 +40,7 @@ def invocation_of(reference: AddressableReference, repair: Repair) -> DurableInv
 
 def admit(turn: Turn, activation: Activation, *, is_late: bool) -> Turn | None:
     """Return an arriving repair, unless it is rejected. If it ``is_late`` for this activation, end that."""
-    invocation, reply_to, _, _ = turn
+    invocation, reply_to = turn.invocation, turn.reply_to
     is_client = isinstance(reply_to, Received) and reply_to.client is not None
     if is_client or getattr(invocation, "header", None) != _HEADER:
         reply_to.answer(refusal("only cluster members may send a repair; operators use 'orbit-net state'"))

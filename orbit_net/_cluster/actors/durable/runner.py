@@ -14,7 +14,7 @@ from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._cluster.actors.activation import Phase
+from orbit_net._cluster.actors.activation import Phase, report_shed
 from orbit_net._cluster.actors.actor_stats import emit_reminder
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import decisions, repair_turns
@@ -28,8 +28,8 @@ from orbit_net._cluster.actors.durable.timers import ActorTimers
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED, UNKNOWN, Transaction
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.failure import failure_of, is_declared, refusal
-from orbit_net._cluster.actors.inbound_request import Received, dropped
-from orbit_net._cluster.actors.mailbox import Turn
+from orbit_net._cluster.actors.inbound_request import Received
+from orbit_net._cluster.actors.mailbox import OVERLOADED, Turn
 from orbit_net._cluster.actors.reply_to import ABORTED, CONFLICT, LOST
 from orbit_net._cluster.actors.runner import INTERRUPTED
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
@@ -37,7 +37,7 @@ from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
     from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.chain import WaitingTurn
@@ -50,15 +50,15 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _NULL: Final = InvocationValue("null")
+_POSTPONE_ATTEMPTS: Final = 8
 _OF_NODES: Final = frozenset({RELEASE, REPAIR})
 
 
 class Arrival(NamedTuple):
-    """The ``note`` of a queued turn. ``loads`` is ``Storage.loads`` at the time ``at``."""
+    """The ``note`` of a queued turn. ``loads`` is ``Storage.loads`` at its arrival."""
 
     header: Header
     loads: int
-    at: float
 
 
 class DurableRunner:
@@ -67,6 +67,7 @@ class DurableRunner:
     __slots__ = (
         "_activation",
         "_actor",
+        "_fired",
         "_hook",
         "_joining",
         "_loading",
@@ -91,6 +92,8 @@ class DurableRunner:
         self._locks = Locks()
         self._actor: Any = None
         self._hook: TurnContext | None = None
+        self._fired: tuple[str, Reminder] | None = None
+        """The reminder of the last turn, with its name."""
         self._stop_expiry: Callable[[], None] | None = None
         """Cancels the expiry of the lock. It is None while a turn runs under the lock."""
         self._joining = False
@@ -178,7 +181,7 @@ class DurableRunner:
 
     def admit(self, turn: Turn) -> Turn | None:
         """Return a turn with its header. The outcome of a transaction is handled immediately."""
-        invocation, reply_to, _, background = turn
+        invocation, reply_to, _, background, _ = turn
         header = NO_HEADER
         if isinstance(invocation, DurableInvocation) and invocation.method != REMIND:
             try:
@@ -186,7 +189,7 @@ class DurableRunner:
             except ValueError as error:
                 reply_to.answer(refusal(f"invalid header of the invocation: {error}"))
                 return None
-        turn = Turn(invocation, reply_to, Arrival(header, self._storage.loads, self._now()), background)
+        turn = Turn(invocation, reply_to, Arrival(header, self._storage.loads), background, self._now())
         if not (header.transaction or invocation.method in _OF_NODES):
             return turn
         if invocation.method == REPAIR:
@@ -218,8 +221,8 @@ class DurableRunner:
         for turns in (self._activation.mailbox.turns, self._activation.late):
             kept, failed = [], []
             for turn in turns:
-                header, _, arrived = turn.note
-                if header.transaction and self._locks.must_give_up(header, now - arrived):
+                header = turn.note.header
+                if header.transaction and self._locks.must_give_up(header, now - turn.arrived):
                     failed.append(turn)
                 else:
                     kept.append(turn)
@@ -243,15 +246,26 @@ class DurableRunner:
         while self._joining and (index := locks.choose(turn.note.header for turn in mailbox.turns)) is not None:
             turn = mailbox.turns[index]
             del mailbox.turns[index]
-            if turn.reply_to.wanted:
+            if mailbox.is_due(turn, now):
                 return turn
-            dropped(turn.reply_to)
         if locks.lock is not None:
             return None
         locks.take_in_order()
         return mailbox.take(now)
 
     # --- one turn --------------------------------------------------------------------------------
+
+    def prepare(self, turn: Turn) -> Awaitable[Failure | InvocationFailure | None] | None:
+        """Return the read of the record, unless the cached one is current."""
+        self._fired = None
+        return None if self._storage.is_current(turn.note.loads) or self.is_locked else self._storage.refresh()
+
+    def method_of(self, turn: Turn) -> str:
+        """Return the invoked method, or that of the due reminder."""
+        method = turn.invocation.method
+        if method == REMIND and (due := decisions.due_reminder(self._storage.snapshot.document, self.host.now())):
+            return due[1].method
+        return method
 
     async def run(self, turn: Turn) -> InvocationResult | Failure | None:
         """Run a turn and return its response, or None if its transaction is attempted again."""
@@ -277,10 +291,10 @@ class DurableRunner:
             self.host.release_participants(context.transaction)
 
     async def _outcome(self, turn: Turn, context: TurnContext) -> InvocationResult | Failure:
-        storage, lock, (header, loads, _) = self._storage, self._locks.lock, turn.note
+        storage, lock, (header, loads) = self._storage, self._locks.lock, turn.note
         if lock is not None:
             self._keep_lock()
-        elif not storage.is_current(loads):
+        elif not storage.is_current(loads):  # its lock has ended since prepare()
             if (unavailable := await storage.refresh()) is not None:
                 return unavailable
             if self._activation.is_lost():
@@ -386,6 +400,9 @@ class DurableRunner:
         if not isinstance(snapshot, Snapshot):
             self._activation.wake()
             return snapshot
+        if self._now() >= turn.deadline:
+            report_shed(turn)
+            return OVERLOADED
         context = self._context((turn,), snapshot.document, header)
         try:
             method, positional, named = self._arguments(turn, context)
@@ -455,7 +472,7 @@ class DurableRunner:
 
     def _try_again(self, turn: Turn, transaction: Transaction, took: float) -> bool:
         """Schedule another attempt for the root of a transaction that met a conflict; return whether time was left."""
-        host, (invocation, reply_to, (header, _, _), background) = self.host, turn
+        host, (invocation, reply_to, (header, _), background, _) = self.host, turn
         again = transaction.aged(header, took)
         if background:  # a timer schedules itself
             self._locks.keep_age(invocation.method, again)
@@ -477,7 +494,7 @@ class DurableRunner:
         due = decisions.due_reminder(before, now)
         if due is None:
             return (None if before is context.document else await storage.save(before)) or InvocationValue("false")
-        name, reminder = due
+        name, reminder = self._fired = due
         # Its removal is saved with the changes of its method.
         context.document = before.with_reminder(name, reminder.fired(now))
         failure = await self._fire(context, reminder)
@@ -497,6 +514,21 @@ class DurableRunner:
             failure = await storage.save(decisions.after_failed_reminder(before, name, failure, self.host.now()))
         is_due = decisions.due_reminder(storage.snapshot.document, self.host.now()) is not None
         return failure or InvocationValue(write_json(is_due))
+
+    def back_off(self, blocked: float) -> None:
+        """Start postponing the last turn's reminder, so that the actor's next node does not fire it immediately."""
+        if self._fired is not None:
+            self.host.start_soon(self._postpone, *self._fired, blocked)
+
+    async def _postpone(self, name: str, fired: Reminder, blocked: float) -> None:
+        # This needs no lease. It keeps the state, the receipts and the fencing token of the version that guards it, so
+        # a newer activation at worst fails one save as stale, which its caller retries.
+        for _ in range(_POSTPONE_ATTEMPTS):
+            storage = Storage(self.host, self.schema, self.reference, None)
+            if await storage.refresh() is None:
+                document = decisions.after_blocking(storage.snapshot.document, name, fired, blocked, self.host.now())
+                if document is None or await storage.save(document) is None:
+                    return
 
     async def _fire(self, context: TurnContext, reminder: Reminder) -> InvocationFailure | None:
         try:

@@ -131,13 +131,13 @@ async def test_reminders_that_wait_for_an_overloaded_node_or_directory_make_way_
     async with anyio.create_task_group() as tasks:
         host = FakeHost(tasks, is_local=False)
         host.lag, host.is_placed = 0.2 * (cause == "cpu"), lambda _: cause != "directory"
-        for number in range(500):
+        for number in range(700):
             host.add(f"Slow/{number}", -60, takes=5)
         await anyio.sleep(8)
-        assert (host.most_running, host.running) == (64, 4 if cause == "cpu" else 64)
+        assert (host.most_running, host.running) == (256, 256)
         host.lag, host.is_placed = 0, lambda _: True
         await anyio.sleep(3)
-        assert len(host.late) == 500
+        assert len(host.late) == 700
         tasks.cancel_scope.cancel()
 
 
@@ -178,8 +178,6 @@ def fill(budget, cohort, *, is_local):
 
 def test_starting_invocations_of_one_cohort_leave_capacity_for_the_next():
     budget, started = Budget(), Counter()
-    for _ in range(1_000):
-        budget.widen()
     for second in range(1, 30):
         while budget.admits(cohort := Cohort(f"Type{second}", second)):
             started[second] += 1

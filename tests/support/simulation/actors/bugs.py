@@ -107,7 +107,7 @@ BUGS = {
     ),
     "the deadline does not travel": Bug(PendingInvocation, "wire", "min(left, _MAX_TIMEOUT)", "_MAX_TIMEOUT"),
     "a method begins though its caller is late": Bug(
-        Mailbox, "_is_due", 'if now < getattr(turn.reply_to, "until", math.inf):', "if True:"
+        Mailbox, "is_due", 'if now < getattr(turn.reply_to, "until", math.inf):', "if True:"
     ),
     "a withdrawn invocation is carried out": Bug(Session, "_withdraw", "received.withdraw()", "False"),
 }
