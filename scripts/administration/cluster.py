@@ -49,7 +49,7 @@ kind = "{directory}"
 lease = {lease}
 {extra}
 [raft]
-election_timeout = [0.5, 1.0]
+{election}
 heartbeat_interval = "100ms"
 
 [transactions]
@@ -71,6 +71,8 @@ class Cluster:
 
     Each node has a loopback address of its own, so the fixed port cannot collide with another test.
     """
+
+    election = "election_timeout = [0.5, 1.0]"
 
     def __init__(self, folder: Path, directory: str = "raft", *, application: str = "app:new_node", lease: int = 3):
         self.folder = folder
@@ -109,6 +111,7 @@ class Cluster:
                 peers=listed,
                 directory=self.directory,
                 lease=self._lease,
+                election=self.election,
                 extra=extra,
             )
             (self.folder / f"{name}.toml").write_text(text, "utf-8")

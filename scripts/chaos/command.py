@@ -6,12 +6,13 @@ import argparse
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 import anyio
 from clusters.etcd import find_etcd
 
-from chaos import actors, network, raft, transactions, wallet_outages, wallets
+from chaos import actors, network, raft, transactions, wallet_outages, wallet_overload, wallets
 from chaos.scenario import Outcome, Trial
 from support.postgres_server import missing_postgres
 
@@ -47,6 +48,9 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "wallets-etcd": (wallets.on_etcd, (no_etcd,)),
     "wallets-postgres": (wallets.on_postgres, (missing_postgres,)),
     "wallets-failover": (wallets.on_postgres_failover, (missing_postgres,)),
+    "wallets-overload": (wallet_overload.on_keyspace, ()),
+    "wallets-overload-short": (partial(wallet_overload.on_keyspace, seconds=10), ()),
+    "wallets-overload-postgres": (wallet_overload.on_postgres, (missing_postgres,)),
     "wallets-outages": (wallet_outages.overlapping, (missing_postgres,)),
     "wallets-outages-short": (wallet_outages.each_once, (missing_postgres,)),
 }

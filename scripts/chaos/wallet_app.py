@@ -1,5 +1,6 @@
 """The nodes' program in the wallet scenarios: durable wallets that list the operations applied to them."""
 
+import time
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import NamedTuple
@@ -32,6 +33,11 @@ class Wallet(Actor[Purse]):
     async def deposit(self, number: int, amount: Decimal) -> int:
         """Add money from outside."""
         return await self.enter(number, "deposit", amount)
+
+    async def deposit_slowly(self, number: int, amount: Decimal, seconds: float) -> int:
+        """Deposit after holding the event loop, as a computation does."""
+        time.sleep(seconds)
+        return await self.deposit(number, amount)
 
     @transactional
     async def pay(self, number: int, to: int, amount: Decimal) -> int:

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 import anyio
@@ -50,6 +51,8 @@ class Callers:
         self.acknowledged = self.retries = 0
         self.wrong: list[str] = []
         self.stopping = False
+        self.slow: dict[int, tuple[float, float]] = {}
+        """The duration and timeout of the operations that compute."""
         self._client = client
         self._random = numbers
 
@@ -68,13 +71,22 @@ class Callers:
             await self._perform(operation, retry=draw.random() < 0.8)
             await anyio.sleep(pause)
 
+    async def deposit_slowly(self, seconds: float, timeout: float) -> None:
+        """Make one attempt at a deposit that computes for ``seconds``."""
+        operation = self._record("deposit", self._random.randrange(self.wallets), Decimal(1))
+        self.slow[operation.number] = seconds, timeout
+        await self._perform(operation, retry=False)
+
     def _record(self, *fields: Any) -> Operation:
         self.operations.append(Operation(len(self.operations), *fields))
         return self.operations[-1]
 
     async def _call(self, operation: Operation) -> int:
         number, to, amount = operation.number, operation.to, operation.amount
-        wallet = self._client.actor(Wallet, operation.wallet, timeout=CALL_TIMEOUT, idempotency_key=str(number))
+        seconds, timeout = self.slow.get(number, (0.0, CALL_TIMEOUT))
+        wallet = self._client.actor(Wallet, operation.wallet, timeout=timeout, idempotency_key=str(number))
+        if seconds:
+            return await wallet.deposit_slowly(number, amount, seconds)
         if operation.method == "deposit":
             return await wallet.deposit(number, amount)
         if operation.method == "pay":
@@ -145,8 +157,10 @@ async def _for_each(action: Callable[[Any], Awaitable[None]], items: Iterable[An
 class Deployment(Cluster):
     """Nodes on one event loop, and the ``server`` of their store if it is a process of its own."""
 
+    lease = LEASE
+
     def __init__(self, trial: Trial, names: str, directory: str, server: Any = None, settings: str = "[state]") -> None:
-        super().__init__(trial.directory, directory, application="wallet_app:Wallet", lease=LEASE)
+        super().__init__(trial.directory, directory, application="wallet_app:Wallet", lease=self.lease)
         self.names = names
         self._loop = trial.backend
         self._random = trial.random
@@ -221,10 +235,12 @@ async def run_load(
     wallets: int = WALLETS,
     probe: Callable[[ClusterClient], Awaitable[None]] | None = None,
     pause: float = 0.0,
+    surge: Callable[[Callers], Awaitable[None]] | None = None,
 ) -> Outcome:
     """Run the load under the usual faults, or ``only`` these in order, and compare the wallets with the ledger.
 
     ``probe`` runs during the faults, and is then cancelled. Each caller waits ``pause`` seconds between operations.
+    ``surge`` adds load, and replaces the faults.
     """
     logging.getLogger("orbit_net").setLevel(logging.ERROR)  # the client warns of each lost node
     draw = trial.random
@@ -241,7 +257,7 @@ async def run_load(
                 async with anyio.create_task_group() as probing:
                     if probe is not None:
                         probing.start_soon(probe, client)
-                    for fault in only or usual:
+                    for fault in [partial(surge, callers)] if surge else only or usual:
                         await callers.progress()
                         await fault()
                     await callers.progress()
