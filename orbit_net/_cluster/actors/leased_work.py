@@ -2,6 +2,8 @@
 
 The pacer learns from finished calls that a method computes after an await. In a first burst, hundreds have started by
 then, and would all resume in one pass of the event loop.
+
+A timeout around a held await does not fire, except around a sleep on trio, which itself ends by cancellation.
 """
 
 from __future__ import annotations

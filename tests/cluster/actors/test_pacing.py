@@ -53,13 +53,13 @@ class Worker(Actor[Count]):
         spend()
 
     async def after_await(self) -> None:
-        with anyio.fail_after(0.2):
-            await anyio.sleep(0.1)
+        await anyio.sleep(0.1)
         await self.write()
 
     async def after_native_timeout(self) -> None:
         async with asyncio.timeout(0.5):
-            await anyio.sleep(0.1)
+            with anyio.fail_after(0.4):
+                await anyio.sleep(0.1)
         await self.write()
 
     async def nested(self) -> None:
