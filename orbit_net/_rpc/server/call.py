@@ -295,10 +295,11 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
                 return None
             # Wait for the end of the stream: a second message is a cardinality violation (UNIMPLEMENTED), and the
             # handler must not have acted on the first.
+            is_late = not stream.ended
             while not stream.ended and stream.failure is None:
                 await stream.arrival()
-                if stream.ended and stream.failure is None:
-                    await self._runner.wait_with_request(self)
+            if is_late and stream.failure is None:
+                await self._runner.wait_with_request(self)
             if stream.ended and len(stream.inbox) != 1:
                 text = f"{self.method} takes one message, and the request had {len(stream.inbox)}"
                 raise GRPCError(Status.UNIMPLEMENTED, text)
