@@ -155,3 +155,19 @@ async def test_failing_lookups_back_off_although_each_attempt_has_a_new_channel(
                 await EchoStub(channel).unary(b"")
         await anyio.sleep(0.05)
     assert 5 < world.lookups < 15
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_custom_resolver_may_take_longer_than_a_short_connect_timeout():
+    class Registry:
+        authority = "test"
+
+        async def resolve(self):
+            await anyio.sleep(5)
+            raise RpcError(Status.UNAVAILABLE, "the registry has answered")
+
+    async with Channel(
+        "test:1", codec=RawCodec(), resolver=Registry(), settings=ChannelSettings(connect_timeout=1)
+    ) as channel:
+        with pytest.raises(RpcError, match="has answered"):
+            await EchoStub(channel).unary(b"")

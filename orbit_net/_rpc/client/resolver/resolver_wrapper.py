@@ -11,6 +11,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import shown
+from orbit_net._rpc.client.resolver.registry import DnsResolver
 from orbit_net._rpc.client.resolver.schedule import ResolveSchedule
 from orbit_net.errors import ConnectError, OrbitError, RpcError
 from orbit_net.status import Status, status_in
@@ -61,7 +62,8 @@ class ResolverWrapper:
         self.schedule = ResolveSchedule(settings)
         self._resolver = resolver
         self._target = target
-        self._least_timeout = self._timeout = timeout
+        is_dns = isinstance(resolver, DnsResolver)  # a registry of services may be much slower than a connection
+        self._least_timeout = self._timeout = timeout if is_dns else max(timeout, 20.0)
         self._random = random
         self._on_resolution = on_resolution
         self._on_error = on_error
