@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from . import page
+from . import page, plot
 from .generated import generate
 from .machine import describe
 from .rounds import Plan, measure
@@ -21,6 +21,7 @@ from .sections import SECTIONS
 
 ROOT = Path(__file__).resolve().parents[2]
 DATA = Path("docs/bench/samples.json")
+PLOT = Path("docs/bench/overload.svg")
 PAGE = Path("docs/reference/benchmarks.md")
 
 _log = partial(print, file=sys.stderr, flush=True)
@@ -49,6 +50,7 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> int:
     if writes:
         readme = root / "README.md"
         (root / PAGE).write_text(page.benchmarks(data), "utf-8")
+        (root / PLOT).write_text(plot.goodput(data["sections"].get("overload", {})), "utf-8")
         readme.write_text(page.readme(data, readme.read_text("utf-8")), "utf-8")
     for name in failed:
         _log(f"failed: {name}")

@@ -10,6 +10,7 @@ from statistics import median
 from typing import Any
 
 from .rounds import Samples
+from .sections import LOADS
 
 Cell = Callable[[Samples, str], str]
 """Returns a column's text for a peer. Raises KeyError if that was not measured."""
@@ -83,12 +84,16 @@ def _first_call(work: str, samples: Samples, peer: str) -> str:
     return f"{_figure(median(first))} ÷ {_figure(median(second))} µs = {_ratio(first, second)}"
 
 
-def _link_share(work: str, samples: Samples, peer: str) -> str:
+def _percent(work: str, samples: Samples, peer: str) -> str:
     return f"{median(samples[peer][work]['percent']):.0f} %"
 
 
+def _worst(name: str, unit: str, samples: Samples, peer: str) -> str:
+    return f"{max(max(figures[name]) for figures in samples[peer].values()):g}{unit}"
+
+
 def _snapshot(samples: Samples, peer: str) -> str:
-    return f"{_value('snapshot', ['ms'], ' ms')(samples, peer)}, {_link_share('snapshot', samples, peer)}"
+    return f"{_value('snapshot', ['ms'], ' ms')(samples, peer)}, {_percent('snapshot', samples, peer)}"
 
 
 _elapsed = partial(_relative, names=["ms"], unit=" ms")
@@ -186,13 +191,27 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         snapshot's time is that of adding a Raft member, from connecting until it has restored the state.""",
         {
             "stream down": _elapsed("stream-down"),
-            "stream down, warm": partial(_link_share, "stream-down"),
+            "stream down, warm": partial(_percent, "stream-down"),
             "stream up": _elapsed("stream-up"),
-            "stream up, warm": partial(_link_share, "stream-up"),
+            "stream up, warm": partial(_percent, "stream-up"),
             "16 replies of 1 MB": _elapsed("replies"),
             "1 MB, warm": _elapsed("one-reply", names=["warm_ms"]),
             "small call beside a stream": _elapsed("beside"),
             "snapshot of 19 MB": _snapshot,
+        },
+    ),
+    "overload": (
+        "Overload",
+        """Goodput: replies within a deadline of 1 s, as a share of capacity, measured once for 8 s after 2 s of load.
+        Calls arrive at random whatever the replies do. A sleep stands in for the work, and the capacity leaves out the
+        runtime's own cost. A handler that *computes* holds the event loop for 10 ms. One that *waits* holds one of four
+        slots for 40 ms, in orbit_net behind `ConcurrencyLimit()`. The nodes have 300 durable actors on the key space,
+        whose method holds the loop for 20 ms. Recovery is the time until the last failure in the 3 s after a load.""",
+        {f"at {load}×": partial(_percent, load) for load in LOADS}
+        | {
+            "failed at 0.8×": lambda samples, peer: f"{max(samples[peer]['0.8']['failed']):g}",
+            "failed health checks, at worst": partial(_worst, "failed_checks", ""),
+            "recovery, at worst": partial(_worst, "recovery", " s"),
         },
     ),
     "options": (

@@ -88,7 +88,7 @@ def measure(section: Section, plan: Plan, log: Callable[[str], None]) -> tuple[S
         with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
             list(pool.map(partial(attempt, start), peers))
             each, rounds = (map, plan.rounds) if section.timed else (pool.map, 1)
-            for number in range(min(rounds, section.max_rounds or rounds) + 1):
+            for number in range(not section.warms_up, min(rounds, section.max_rounds or rounds) + 1):
                 for work in dict.fromkeys(work for peer in peers for work in peer.only or section.workloads):
                     list(each(partial(attempt, partial(sample, work, number > 0)), peers))
     return samples, failed

@@ -41,6 +41,7 @@ class Section:
     has_protos: bool = False
     max_rounds: int | None = None
     """For samples that take seconds and vary little."""
+    warms_up: bool = True
 
 
 def _loops(label: str, client: str, **fields: Any) -> list[Peer]:
@@ -64,6 +65,16 @@ _MESSAGES = [
     Peer("orbit_net", "messages", argument="ours.{}"),
 ]
 _STORES = ("SQLite", "key space", "etcd", "PostgreSQL")
+LOADS = ("0.8", "2", "5")
+
+
+def _overloaded(work: str) -> list[Peer]:
+    ours = f"overload:{work.upper()}"
+    return [
+        Peer(f"{work}: grpc.aio", "overload", f"overload:GRPCIO_{work.upper()}"),
+        *(Peer(f"{work}: orbit_net, {loop}", "overload", ours, server_loop=loop) for loop in ("asyncio", "trio")),
+    ]
+
 
 SECTIONS = {
     "typical": Section(
@@ -107,6 +118,18 @@ SECTIONS = {
             Peer("Raft", "snapshot", argument="19000000", only=("snapshot",)),
         ],
         max_rounds=3,
+    ),
+    "overload": Section(
+        LOADS,
+        [
+            *_overloaded("computes"),
+            *_overloaded("waits"),
+            *(Peer(f"three nodes, {loop}", "overload:CLUSTER", argument=loop) for loop in ("asyncio", "trio")),
+        ],
+        stretch=32,
+        apart=True,
+        max_rounds=1,
+        warms_up=False,
     ),
     "options": Section(
         ("unary",),

@@ -39,6 +39,12 @@ async def _member(argument: str) -> AsyncGenerator[Workloads, None]:
 MEMBER = SimpleNamespace(connect=_member)
 
 
+def free_addresses(names: str) -> dict[str, str]:
+    with ExitStack() as stack:
+        listeners = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in names}
+        return {name: f"127.0.0.1:{listener.getsockname()[1]}" for name, listener in listeners.items()}
+
+
 @asynccontextmanager
 async def connect(kind: str) -> AsyncGenerator[Workloads, None]:
     actor_class, keys = Counter if kind == "durable" else Stateless, count()
@@ -68,9 +74,7 @@ async def connect(kind: str) -> AsyncGenerator[Workloads, None]:
         calls = figures["calls"]
         return {"calls": calls, "first_us": figures["cpu_us"], "second_us": (cpu() - before) / calls * 1e6}
 
-    with ExitStack() as stack:
-        listeners = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in "abc"}
-        peers = {name: f"127.0.0.1:{listener.getsockname()[1]}" for name, listener in listeners.items()}
+    peers = free_addresses("abc")
     with ExitStack() as stack:
         start = partial(Worker, "activation:MEMBER", sniffio.current_async_library())
         others = [stack.enter_context(start(json.dumps([name, peers]))) for name in "bc"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -45,13 +45,15 @@ class Stateless:
 
 
 @asynccontextmanager
-async def running(name: str, listen: str, **settings: Any) -> AsyncGenerator[OrbitNode, None]:
-    """Run a node that hosts both kinds of actor."""
+async def running(
+    name: str, listen: str, classes: Sequence[type] = (Counter, Stateless), **settings: Any
+) -> AsyncGenerator[OrbitNode, None]:
+    """Run a node that hosts ``classes``."""
     with tempfile.TemporaryDirectory() as data:
         config = NodeConfig.load(node={"name": name, "listen": listen, "data": data}, **settings)
         async with OrbitNode(config) as node:
-            node.register(Counter)
-            node.register(Stateless)
+            for actor_class in classes:
+                node.register(actor_class)
             await node.wait_ready()
             yield node
 
