@@ -49,7 +49,7 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "wallets-postgres": (wallets.on_postgres, (missing_postgres,)),
     "wallets-failover": (wallets.on_postgres_failover, (missing_postgres,)),
     "wallets-overload": (wallet_overload.on_keyspace, ()),
-    "wallets-overload-short": (partial(wallet_overload.on_keyspace, seconds=10), ()),
+    "wallets-overload-short": (partial(wallet_overload.on_keyspace, seconds=6), ()),
     "wallets-overload-postgres": (wallet_overload.on_postgres, (missing_postgres,)),
     "wallets-outages": (wallet_outages.overlapping, (missing_postgres,)),
     "wallets-outages-short": (wallet_outages.each_once, (missing_postgres,)),

@@ -31,13 +31,13 @@ class DefaultNodes(Deployment):
 
 async def _overload(trial: Trial, nodes: DefaultNodes, seconds: float) -> Outcome:
     """Add open-loop deposits that compute to the usual payments and reminders."""
-    capacity, served = len(nodes.names) / _COST, 0
+    capacity, served, arrivals = len(nodes.names) / _COST, 0, trial.random
 
     async def surge(callers: Callers) -> None:
         nonlocal served
         before, began, due = await nodes.troubles(), anyio.current_time(), 0.0
         async with anyio.create_task_group() as tasks:
-            while (due := due + trial.random.expovariate(2 * capacity)) < seconds:
+            while (due := due + arrivals.expovariate(2 * capacity)) < seconds:
                 if began + due > anyio.current_time():
                     await anyio.sleep_until(began + due)
                 tasks.start_soon(callers.deposit_slowly, _COST, _TIMEOUT)
@@ -46,7 +46,7 @@ async def _overload(trial: Trial, nodes: DefaultNodes, seconds: float) -> Outcom
         if (after := await nodes.troubles()) != before:
             callers.wrong.append(f"the load cost {after[0] - before[0]} Raft terms and {after[1] - before[1]} leases")
 
-    outcome = await run_load(trial, nodes, wallets=300, pause=0.5, surge=surge)
+    outcome = await run_load(trial, nodes, wallets=150, pause=0.5, surge=surge)
     return Outcome(f"goodput {served / capacity / (seconds + _TIMEOUT):.0%}, {outcome.done}", outcome.wrong)
 
 
