@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from enum import Enum
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
@@ -14,6 +15,7 @@ from orbit_net._base.aio.closing import working_task
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecycle
+from orbit_net._cluster.actors.caller_limit import CallerLimit
 from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
@@ -450,9 +452,18 @@ class Activation:
         if self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
             turn.reply_to.answer(_BACKED_OFF)
             return
+        admitted, limit = now, self.actor_type.limits.get(method)
+        if limit is not None and not self._admit(turn, method, now):
+            turn.reply_to.answer(OVERLOADED)
+            return
         if not self._pacer.is_open():
             self.mailbox.turns.appendleft(turn)
-            if (ticket := await self._pace_head(method)) is None:
+            try:
+                ticket = await self._pace_head(method)
+            finally:
+                if ticket is None and limit is not None:
+                    limit.withdraw(id(turn))
+            if ticket is None:
                 return
             self.mailbox.turns.popleft()
             now = self.clock()
@@ -468,6 +479,7 @@ class Activation:
         finally:
             self._running.pop(self, None)
             self._current = None
+            self._leave_limit(turn, method, admitted)
             if self._finish(work, method, ticket, failed=not isinstance(result, InvocationValue)):
                 runner.back_off(work.blocked)
                 result = _BLOCKED if result is INTERRUPTED else result
@@ -557,6 +569,22 @@ class Activation:
             self._finish(work, name, None, failed=False)
         return result
 
+    def _admit(self, turn: Turn, method: str, now: float) -> bool:
+        """Return whether the limit of a method that calls other actors lets a turn start. Nested calls always do."""
+        timeout = turn.deadline - turn.arrived if turn.calling_actor is None else inf
+        if self.actor_type.limits[method].admit(id(turn), now, timeout):
+            return True
+        self._pacer.report_shed(f"{self.actor_type.name}.{method}", "the actors that it calls are busy")
+        return False
+
+    def _leave_limit(self, turn: Turn, method: str, started: float) -> None:
+        limits = self.actor_type.limits
+        if method not in limits:
+            if (chain := calling.get()) is None or not chain.has_called:
+                return
+            limits[method] = CallerLimit()
+        limits[method].finish(id(turn), started, self.clock(), turn.deadline - turn.arrived)
+
     def _timed(self, method: str, call: Coroutine[Any, Any, Any]) -> Work:
         return (Work if self.claim is None else LeasedWork)(call, self._pacer, f"{self.actor_type.name}.{method}")
 
@@ -598,16 +626,20 @@ class Activation:
     async def _run_reentrant(self, turn: Turn) -> None:
         result: InvocationResult | Failure | None = INTERRUPTED
         report, limit, method = _report(turn), self._settings.max_turn, turn.invocation.method
-        work = ticket = None
+        work, ticket, now = None, None, 0.0
         working_task.set(anyio.get_current_task().id)
         try:
             if not self._pacer.is_open() and (ticket := await self._pace(turn, method)) is None:
                 result = OVERLOADED
             elif not self.mailbox.is_due(turn, now := self.clock()):
                 result = None
+            elif self.is_lost():
+                result = INTERRUPTED
             elif self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
                 result = _BACKED_OFF
-            elif not self.is_lost():
+            elif method in self.actor_type.limits and not self._admit(turn, method, now):
+                result = OVERLOADED
+            else:
                 with anyio.move_on_after(limit) as scope:
                     result = await (work := self._timed(method, self._runner.run_reentrant(turn)))
                 if self.is_lost():
@@ -618,8 +650,10 @@ class Activation:
         finally:
             self._interleaved -= 1
             self._touch()
-            if work is not None and self._finish(work, method, ticket, failed=not isinstance(result, InvocationValue)):
-                result = _BLOCKED
+            if work is not None:
+                self._leave_limit(turn, method, now)
+                if self._finish(work, method, ticket, failed=not isinstance(result, InvocationValue)):
+                    result = _BLOCKED
             if result is not None:
                 turn.reply_to.answer(result)
             if report is not None:

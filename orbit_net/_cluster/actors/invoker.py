@@ -116,6 +116,7 @@ class Invoker:
         until = _sooner(now + (self.settings.timeout if timeout is None else timeout), inherited_deadline.get())
         caller, wait = calling.get(), None
         if caller is not None:
+            caller.has_called = True
             _check_chain(invocation, caller, self.reentrant)
             wait = self._deadlocks.add(caller, invocation.reference, now)
         attempts, lost_nodes, blocked, may_have_run = 0, 0, 0, False

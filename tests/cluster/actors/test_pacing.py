@@ -74,6 +74,13 @@ class Worker(Actor[Count]):
         runs.append(number)
         await anyio.sleep(COST)
 
+    async def ask_hot(self) -> None:
+        await self.actor(Worker, "hot").wait(0)
+
+    async def job(self, seconds: float) -> None:
+        runs.append(await self.actor(Worker, "hot").calls())
+        await anyio.sleep(seconds)
+
     async def remind(self, seconds: float = COST) -> None:
         self.set_reminder("work", self.write, seconds, after=1)
 
@@ -185,6 +192,27 @@ async def test_hot_actor_keeps_its_order_and_runs_no_call_that_it_sheds(load):
         assert runs == sorted(runs)
         assert shed
         assert shed.isdisjoint(runs)
+
+
+async def test_callers_of_a_hot_actor_keep_their_goodput_and_are_not_limited_afterwards():
+    async with running() as (client, _):
+        keys = count()
+
+        def call():
+            return client.actor(Worker, next(keys) % 100, timeout=1).ask_hot()
+
+        assert (await offer(call, 2 / COST, 15, warm_up=7))[Status.OK] > 0.8 * 8 / COST
+        await anyio.sleep(2)
+        assert await burst(call, 18) == {Status.OK: 18}
+
+
+@pytest.mark.parametrize("slow_every", [1, 8])
+async def test_calls_that_are_late_without_any_queue_shed_no_others(slow_every):
+    async with running() as (client, _):
+        for key in range(100):
+            with suppress(OrbitTimeout):
+                await client.actor(Worker, key, timeout=0.1).job(0.02 if key % slow_every else 1)
+        assert len(runs) == 100
 
 
 async def test_backlog_of_reminders_does_not_delay_calls():
