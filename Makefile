@@ -129,7 +129,7 @@ sim-%: .venv-full/installed ## simulate raft (STEPS=n), tx or actors (RUNS=n) un
 
 wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on each state store and both loops: SEED=n
 	$(BIN)/python scripts/chaos --seed $(SEED) $(call pick,--loop trio) \
-		$(addprefix wallets-,sqlite keyspace $(call pick,outages-short overload-short,etcd postgres failover outages overload overload-postgres))
+		$(addprefix wallets-,sqlite keyspace $(call pick,outages-short,etcd postgres failover outages overload overload-postgres))
 
 # Plain assertions save a tenth of the time; the main interpreter explains a failure better.
 python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t, 3.15 or pypy: TESTS=path

@@ -6,7 +6,6 @@ import argparse
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from pathlib import Path
 
 import anyio
@@ -49,7 +48,6 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "wallets-postgres": (wallets.on_postgres, (missing_postgres,)),
     "wallets-failover": (wallets.on_postgres_failover, (missing_postgres,)),
     "wallets-overload": (wallet_overload.on_keyspace, ()),
-    "wallets-overload-short": (partial(wallet_overload.on_keyspace, seconds=6), ()),
     "wallets-overload-postgres": (wallet_overload.on_postgres, (missing_postgres,)),
     "wallets-outages": (wallet_outages.overlapping, (missing_postgres,)),
     "wallets-outages-short": (wallet_outages.each_once, (missing_postgres,)),

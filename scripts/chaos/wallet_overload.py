@@ -29,7 +29,7 @@ class DefaultNodes(Deployment):
         return term, sum(self.log(name).count("lost its lease:") for name in self.names)
 
 
-async def _overload(trial: Trial, nodes: DefaultNodes, seconds: float) -> Outcome:
+async def _overload(trial: Trial, nodes: DefaultNodes) -> Outcome:
     """Add open-loop deposits that compute to the usual payments and reminders."""
     capacity, served, arrivals = len(nodes.names) / _COST, 0, trial.random
 
@@ -37,7 +37,7 @@ async def _overload(trial: Trial, nodes: DefaultNodes, seconds: float) -> Outcom
         nonlocal served
         before, began, due = await nodes.troubles(), anyio.current_time(), 0.0
         async with anyio.create_task_group() as tasks:
-            while (due := due + arrivals.expovariate(2 * capacity)) < seconds:
+            while (due := due + arrivals.expovariate(2 * capacity)) < _SECONDS:
                 if began + due > anyio.current_time():
                     await anyio.sleep_until(began + due)
                 tasks.start_soon(callers.deposit_slowly, _COST, _TIMEOUT)
@@ -46,17 +46,17 @@ async def _overload(trial: Trial, nodes: DefaultNodes, seconds: float) -> Outcom
         if (after := await nodes.troubles()) != before:
             callers.wrong.append(f"the load cost {after[0] - before[0]} Raft terms and {after[1] - before[1]} leases")
 
-    outcome = await run_load(trial, nodes, wallets=150, pause=0.5, surge=surge)
-    return Outcome(f"goodput {served / capacity / (seconds + _TIMEOUT):.0%}, {outcome.done}", outcome.wrong)
+    outcome = await run_load(trial, nodes, wallets=300, pause=0.5, surge=surge)
+    return Outcome(f"goodput {served / capacity / (_SECONDS + _TIMEOUT):.0%}, {outcome.done}", outcome.wrong)
 
 
-async def on_keyspace(trial: Trial, seconds: float = _SECONDS) -> Outcome:
+async def on_keyspace(trial: Trial) -> Outcome:
     """Three nodes that keep directory and state in their Raft log."""
-    return await _overload(trial, DefaultNodes(trial, "abc", "raft"), seconds)
+    return await _overload(trial, DefaultNodes(trial, "abc", "raft"))
 
 
 async def on_postgres(trial: Trial) -> Outcome:
     """Three nodes with the Raft directory, and state in PostgreSQL."""
     with postgres() as server:
         settings = f'[state]\npostgres = "{server.url("postgres")}"'
-        return await _overload(trial, DefaultNodes(trial, "abc", "raft", server, settings), _SECONDS)
+        return await _overload(trial, DefaultNodes(trial, "abc", "raft", server, settings))
