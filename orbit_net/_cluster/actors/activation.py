@@ -267,9 +267,8 @@ class Activation:
                     await self._serve()
                     if hasattr(self._actor, "on_deactivate"):
                         await self._pace_hook("on_deactivate")
-                    await self._shutdown_step(
-                        "on_deactivate", partial(self._run_hook, "on_deactivate", self._deactivate)
-                    )
+                    deactivate = partial(self._run_hook, "on_deactivate", self._deactivate)
+                    await self._shutdown_step("on_deactivate", deactivate)
                     _log.debug("actor %s is deactivated", self.reference, extra={"actor": str(self.reference)})
                 await self._shutdown_step("the release", partial(release, self.reference))
         except BaseException:

@@ -69,8 +69,8 @@ BUGS = {
     "the place is given up before the last write": Bug(
         Activation,
         "run",
-        'await self._shutdown_step("on_deactivate", self._deactivate)',
-        'await release(self.reference); await self._shutdown_step("on_deactivate", self._deactivate)',
+        'await self._shutdown_step("on_deactivate", deactivate)',
+        'await release(self.reference); await self._shutdown_step("on_deactivate", deactivate)',
     ),
     "the place of a deactivated actor is kept": Bug(
         Activation, "run", 'await self._shutdown_step("the release", partial(release, self.reference))', "pass"
