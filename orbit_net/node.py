@@ -12,7 +12,7 @@ if TYPE_CHECKING:
         ConfigurationMistakes,
         ConfigValidationError,
     )
-    from orbit_net._cluster.node.orbit_node import OrbitNode
+    from orbit_net._cluster.node.orbit_node import OrbitNode, current_node
     from orbit_net._cluster.node.sections import (
         DirectorySettings,
         DrainLimits,
@@ -32,7 +32,7 @@ else:
                 "ConfigurationMistakes",
                 "ConfigurationMistake",
             ],
-            "orbit_net._cluster.node.orbit_node": ["OrbitNode"],
+            "orbit_net._cluster.node.orbit_node": ["OrbitNode", "current_node"],
             "orbit_net._cluster.node.sections": [
                 "DirectorySettings",
                 "DrainLimits",
@@ -57,6 +57,7 @@ __all__ = [
     "SecuritySettings",
     "StateSettings",
     "TelemetrySettings",
+    "current_node",
 ]
 
 __path__: list[str] = []  # so that Python looks for moved submodules

@@ -75,7 +75,7 @@ def server(_orbit_net_opener: Opener) -> Callable[..., Awaitable[str]]:
 
 
 @pytest.fixture
-def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[..., Awaitable[Any]]:
+def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[..., Awaitable[testing.ActorCluster]]:
     """Provide ``await actor_cluster(*classes)``, which runs actors in memory. The test runs in virtual time.
 
     The result has ``actor(cls, key)`` for proxies and ``await restart(*classes, downtime=0)``, which keeps only the
@@ -84,9 +84,7 @@ def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[...
     """
 
     async def open_cluster(*classes: type, **options: Any) -> Any:
-        from orbit_net._cluster.actors.durable.harness import ActorCluster  # noqa: PLC0415 - see above
-
-        return await _orbit_net_opener(ActorCluster(classes, **options))
+        return await _orbit_net_opener(testing.ActorCluster(classes, **options))
 
     return open_cluster
 

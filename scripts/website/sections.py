@@ -41,8 +41,16 @@ _SECTIONS = {
     "codec": {_MAIN: "Codec"},
     "message": {_MAIN: "Message Enum ClosedEnum get_or_default", "Used by generated code": "field *Base"},
     "health": {_MAIN: "HealthRegistry GrpcHealthService ServingStatus"},
-    "testing": {_MAIN: "ChannelFor virtual_time VirtualClock", "In-memory network": "[Mm]emory*", "Faults": "Fault* *"},
-    "node": {_MAIN: "OrbitNode NodeConfig", "Settings": "*Settings DrainLimits", "Configuration errors": "Config*"},
+    "testing": {
+        _MAIN: "ChannelFor ActorCluster virtual_time VirtualClock",
+        "In-memory network": "[Mm]emory*",
+        "Faults": "Fault* *",
+    },
+    "node": {
+        _MAIN: "OrbitNode NodeConfig current_node",
+        "Settings": "*Settings DrainLimits",
+        "Configuration errors": "Config*",
+    },
     "model": {
         "Actor references": "AddressableReference *Reference AddressableLease Key *Key key_*",
         "Nodes": "NodeId NodeInfo NodeCapabilities NodeLease NodeStatus",

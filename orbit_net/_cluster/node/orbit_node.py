@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -19,6 +19,7 @@ from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._cluster.actors.actor_type import is_typed
+from orbit_net._cluster.node.client_gate import ClientGate
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
 from orbit_net._cluster.node.operator_service import OperatorService
@@ -37,7 +38,7 @@ from orbit_net._cluster.wal.folders import NODE, check_folder
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_thread
 from orbit_net.channelz import Channelz, ChannelzRegistry
-from orbit_net.errors import ConfigurationError, OrbitError, StorageError
+from orbit_net.errors import ConfigurationError, LocalProtocolError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
 from orbit_net.reflection import Reflection
 from orbit_net.server import Server
@@ -61,6 +62,21 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.node")
 
+_serving: Final[ContextVar[OrbitNode]] = ContextVar("orbit_net_node")
+
+
+def current_node() -> OrbitNode:
+    """Return the node whose gRPC handler is running. Raises :class:`LocalProtocolError` outside such a handler.
+
+    Example::
+
+        await current_node().actors.actor(Wallet, request.user).deposit(request.amount)
+    """
+    try:
+        return _serving.get()
+    except LookupError:
+        raise LocalProtocolError("current_node() was called outside a gRPC handler of an OrbitNode") from None
+
 
 @set_module("orbit_net.node")
 class OrbitNode(Openable):
@@ -75,6 +91,8 @@ class OrbitNode(Openable):
         services: The application's own gRPC services, served on the same port.
         state_machine: The state machine that Raft replicates, instead of the etcd-compatible key space.
         interceptors: Server interceptors for all services, including the built-in ones.
+        authenticate: An interceptor such as ``BearerAuthentication``, which runs before those. It is skipped for health
+            checks, and for calls of built-in services by the members that ``[security]`` authenticates.
 
     Example::
 
@@ -90,6 +108,7 @@ class OrbitNode(Openable):
         *,
         state_machine: StateMachine | IncrementalStateMachine | None = None,
         interceptors: Sequence[Interceptor[ServerStream[Any, Any]]] = (),
+        authenticate: Interceptor[ServerStream[Any, Any]] | None = None,
     ) -> None:
         instance("config", config, NodeConfig, optional=False)
         self.config = config
@@ -113,6 +132,8 @@ class OrbitNode(Openable):
         channelz = ChannelzRegistry()
         self._standby = Standby(parts, self._operators, channelz)
         parts.features.append(self._standby)
+        if (interceptors or authenticate is not None) and isinstance(interceptors, list | tuple):  # else Server raises
+            interceptors = [ClientGate(parts, authenticate), *interceptors]
         self.server = channelz.add(self._new_server(services, interceptors, channelz))
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
@@ -246,7 +267,11 @@ class OrbitNode(Openable):
         # The logs are recovered before any call is served. Actors open last, so that they close first.
         for feature in self._parts.features:
             await feature.open()
-        await self.server.open()
+        outside = _serving.set(self)  # handlers run in the context in which their server was opened
+        try:
+            await self.server.open()
+        finally:
+            _serving.reset(outside)
         await self._open_store()
         await self.actors.open()
         await self._tasks.open()

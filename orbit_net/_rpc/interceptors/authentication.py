@@ -23,16 +23,17 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.interceptor")
 
-_identity: ContextVar[Any] = ContextVar("orbit_net_identity")
+caller_identity: ContextVar[Any] = ContextVar("orbit_net_identity")
 
 
 def current_identity() -> Any:
     """Return the caller's identity, as :class:`BearerAuthentication`'s ``verify`` returned it for the current call.
 
-    Raises :class:`LocalProtocolError` outside an authenticated call.
+    On a node with ``authenticate``, the identity of a peer is its ``NodeId``. Raises :class:`LocalProtocolError`
+    outside an authenticated call.
     """
     try:
-        return _identity.get()
+        return caller_identity.get()
     except LookupError:
         raise LocalProtocolError("current_identity() needs a call that BearerAuthentication has verified") from None
 
@@ -69,7 +70,7 @@ class BearerAuthentication:
             identity = await self._ask(token, call.method)
             if not identity:
                 _refuse()
-            _identity.set(identity)
+            caller_identity.set(identity)
         await proceed(call)
 
     async def _ask(self, token: str, method: str) -> Any:

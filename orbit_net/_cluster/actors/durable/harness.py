@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 import anyio
 
 from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.public import set_module
 from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.settings import ActorSettings
@@ -30,6 +31,7 @@ _NEVER = 1e9
 """The poll interval in seconds. A single node knows all reminders, and polls would slow down virtual time."""
 
 
+@set_module("orbit_net.testing")
 class ActorCluster(Openable):
     """Runs actors without sockets or files. Its wall clock follows the event loop's, so it may be virtual.
 

@@ -1,0 +1,83 @@
+"""The outermost interceptor of a node, which separates its peers from the clients that must authenticate."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.validation import capable
+from orbit_net._cluster.auth.member_gate import MemberGate, is_member
+from orbit_net._rpc.interceptors.authentication import caller_identity
+from orbit_net._rpc.overload import is_essential
+from orbit_net.errors import ConfigurationError
+from orbit_net.model import NodeId
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.server import ServerStream
+
+    Call = ServerStream[Any, Any]
+
+_log: Final = logging.getLogger("orbit_net.security")
+
+_SELF_GUARDED: Final = ("/orbit.shared.MembershipService/", "/orbit.consensus.RaftConsensus/")
+"""These authenticate each caller as a node. Raft must also admit a leader that this node does not know yet."""
+_OPEN: Final = (*_SELF_GUARDED, "/grpc.health.v1.Health/", "/orbit.shared.HealthService/")
+_OF_NODES: Final = (*_SELF_GUARDED, "/orbit.shared.ConnectionService/GetConnectionInfo")
+
+
+class ClientGate:
+    """Passes the calls of clients through ``authenticate``, and logs when a later interceptor rejects a peer."""
+
+    def __init__(self, parts: NodeParts, authenticate: Interceptor[Call] | None) -> None:
+        capable("authenticate", authenticate, ("__call__",))
+        if authenticate is not None and parts.config.security is None:
+            raise ConfigurationError(
+                "authenticate= needs [security], by which the node recognizes its peers: set security.secrets"
+            )
+        self._parts = parts
+        self._authenticate = authenticate
+        self._gate = MemberGate(parts.node_id, self._belongs, parts.config.security)
+        self._rejections = LogRateLimiter(OUTAGE)
+
+    async def __call__(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
+        if self._authenticate is not None and not call.method.startswith(_OPEN):
+            if (member := self._member(call)) is None:
+                await self._authenticate(call, proceed)
+                return
+            caller_identity.set(member)
+        try:
+            await proceed(call)
+        except GRPCError as error:
+            is_denial = error.status in (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
+            if is_denial and not call._runner.handled and (call.method.startswith(_OF_NODES) or self._member(call)):  # noqa: SLF001
+                _log.log(
+                    self._rejections.level(anyio.current_time()),
+                    "an interceptor of %s rejected %s, which its peers need: "
+                    "pass an interceptor that authenticates clients as OrbitNode(authenticate=...)",
+                    self._parts.node_id,
+                    call.method,
+                )
+            raise
+
+    def _belongs(self, node: NodeId) -> bool:
+        return self._parts.members.is_member(node) or bool(self._parts.directory.knows(node))
+
+    def _member(self, call: Call) -> NodeId | None:
+        """Return the member that calls a built-in service. For the application's services, every caller is a client."""
+        parts, peer = self._parts, call.peer
+        if parts.config.security is None or not is_essential(call.method):
+            return None
+        proved = [peer.identity] if isinstance(peer.identity, NodeId) else []
+        for node in (*proved, *parts.members.addresses(), *(info.id for info in parts.directory.nodes)):
+            if is_member(self._gate, peer, node):
+                return node
+        return None
