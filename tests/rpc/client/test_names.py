@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from orbit_net._rpc.client.channel_factory import ChannelFactory
-from orbit_net.client import Channel, ConnectionPool, ResolveSettings, RoundRobin
+from orbit_net.client import Channel, ChannelSettings, ConnectionPool, ResolveSettings, RoundRobin
 from orbit_net.errors import RpcError
 from orbit_net.net import TcpAddress, lookup
 from orbit_net.server import Server
