@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.auth.member_gate import check_authorized, is_member
 from orbit_net._cluster.node.report import report_of
+from orbit_net._cluster.node.schemas import refresh_schemas
 from orbit_net._cluster.node.shutdown import drain_warnings
 from orbit_net.proto.orbit.node import (
     DrainRequest,
@@ -83,6 +84,8 @@ class OperatorService(OperatorServiceBase):
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
         """Return the node's current status."""
         self.check(changes=False)
+        if request.refresh:
+            await refresh_schemas(self._parts)
         return report_of(self._parts, self._readiness, self._links, uptime=time.monotonic() - self._began)
 
     async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:

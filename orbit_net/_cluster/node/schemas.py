@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.parts import NodeParts
 
 _INTERVAL: Final = 2.0
-"""Seconds between two reads of the stored schemas."""
+"""Seconds between two checks for types that were registered or saved. An idle node reads nothing."""
+_REPORT_TIMEOUT: Final = 0.25
+"""Seconds for which a status report waits for the store."""
 
 
 def shapes_of(parts: NodeParts) -> ShapeGuard | None:
@@ -28,7 +30,15 @@ async def check_schemas(parts: NodeParts) -> None:
     shapes, store, guard = shapes_of(parts), parts.actors.store, parts.store.guard
     if shapes is not None and store is not None and (guard is None or guard.health.condition in ("ok", "unchecked")):
         await shapes.admit_all(store)
-        await shapes.refresh(store)
+        await shapes.refresh(store, only_written=True)
+
+
+async def refresh_schemas(parts: NodeParts) -> None:
+    """Read the stored schemas for a status report, if the store works."""
+    shapes, store, guard = shapes_of(parts), parts.actors.store, parts.store.guard
+    if shapes is not None and store is not None and (guard is None or guard.health.condition == "ok"):
+        with anyio.move_on_after(_REPORT_TIMEOUT):
+            await shapes.refresh(store)
 
 
 async def watch_schemas(parts: NodeParts) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 from contextlib import contextmanager
@@ -127,6 +128,12 @@ class StateService(StateServiceBase):
         store, name = self._store(), _type(request.type)
         from orbit_net._cluster.actors.durable import shape_guard, shape_history  # noqa: PLC0415 - see the class
 
+        if not request.json:
+            with _reading():
+                try:
+                    return CheckSchemaResponse(deployed=await self._deployed(store, name))
+                except shape_guard.Incompatible as error:
+                    return CheckSchemaResponse(errors=[str(error)])
         try:
             shape = shape_history.read_entry(read_json(request.json), ()).shape
         except ValueError as error:
@@ -142,10 +149,27 @@ class StateService(StateServiceBase):
                 return CheckSchemaResponse(warnings=[f"{name} has stored actors, but no node has recorded its schema"])
         return CheckSchemaResponse(errors=found.errors(name), warnings=found.warnings(name))
 
+    async def _deployed(self, store: StateStore, name: str) -> str:
+        """Return the facts for a check in the command, since only that can run the new ``upgrade_state``."""
+        from orbit_net._cluster.actors.durable import schema, shape_guard, shapes  # noqa: PLC0415 - see the class
+
+        record = None if await self._is_unused() else await store.load(shape_guard.record_of(name))
+        methods = () if record is None else await shape_guard.reminder_methods(store, name)
+        classes = self._parts.actors._durable().classes  # noqa: SLF001 - not public
+        is_hosted = any(name in node.capabilities.addressable_types for node in self._parts.directory.nodes)
+        facts = {
+            "history": shape_guard.history_in(record, name).encode().decode(),
+            "interface": shapes.interface_of(schema.ActorSchema.of(classes[name])) if name in classes else None,
+            "reminders": None if methods is None else sorted(methods),
+            "elsewhere": is_hosted and name not in classes,
+            "types": sorted(classes),
+        }
+        return json.dumps(facts)
+
     async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
         """Migrate a page of actors. The token has the epoch of the first page, and what the pages so far have found."""
         store, name, registry = self._store(), _type(request.type), self._parts.actors._durable()  # noqa: SLF001 - not public
-        from orbit_net._cluster.actors.durable import migration, schema, shape_guard  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable import migration, shape_guard  # noqa: PLC0415 - see the class
 
         shapes, token = registry.shapes, _TOKEN.fullmatch(request.page_token)
         if request.page_token and token is None:
@@ -158,10 +182,11 @@ class StateService(StateServiceBase):
             history = shape_guard.history_in(await store.load(shape_guard.record_of(name)), name)
             epoch, marks, after = (history.epoch, "", "") if token is None else (int(token[1]), token[2], token[3])
             await self._require_one_schema(name, shapes.digests[name])
-            if any(one.rule == "unconverted" for one in history.findings(shapes.shapes[name])):
+            await shapes.admit(store, name)
+            actor_schema = shapes.schemas[name]
+            if history.needs_hook(shapes.shapes[name]):
                 text = f"cannot migrate {name}: it has no upgrade_state, so unconverted values would get its version"
                 raise GRPCError(Status.FAILED_PRECONDITION, text)
-            actor_schema = schema.ActorSchema.of(registry.classes[name])
             page = await migration.migrate_page(store, name, actor_schema, after, self._migrate)
             marks = "f" * ("f" in marks or bool(page.failures)) + "u" * ("u" in marks or page.has_unknown)
             response = MigrateStateResponse(checked=page.checked, migrated=page.migrated, failures=page.failures)

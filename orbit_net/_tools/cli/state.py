@@ -111,10 +111,11 @@ async def _accept(config: NodeConfig, replaced: str) -> tuple[str, str]:
 def _accept_change(actor_type: str, code: str, config: Path | None, file: Path | None) -> str:
     """Record the approval of a change, and return where."""
     if file is not None:
-        types = state_schemas.read_file(file)
-        if actor_type not in types:
+        schemas = state_schemas.read_file(file)
+        if actor_type not in schemas.types:
             raise CommandError(f"{file} has no schema of {actor_type}")
-        state_schemas.write_file(file, types | {actor_type: types[actor_type].approving(code)})
+        schemas.types[actor_type] = schemas.types[actor_type].approving(code)
+        state_schemas.write_file(file, schemas)
         return str(file)
     settings = NodeConfig.load(config)
     if store_kind(settings) is StoreKind.SQLITE and sqlite_file(settings) is None:

@@ -4,28 +4,33 @@ import json as json_format
 import os
 import sys
 from collections.abc import Mapping
+from dataclasses import replace
+from inspect import isroutine
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple
+from tempfile import TemporaryDirectory
+from typing import Annotated, Any, Final
 
 import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.actors.actor_type import is_typed, name_of
+from orbit_net._cluster.actors.durable.deployment import Check, Deployed
 from orbit_net._cluster.actors.durable.schema import ActorSchema
-from orbit_net._cluster.actors.durable.schema_file import read_schemas, with_current, write_schemas
-from orbit_net._cluster.actors.durable.shape_guard import Review
+from orbit_net._cluster.actors.durable.schema_file import Schemas, read_schemas, with_current, write_schemas
 from orbit_net._cluster.actors.durable.shape_history import History
-from orbit_net._cluster.actors.durable.shapes import ActorShape, shape_of
-from orbit_net._cluster.node.application import call_factory, find_application, is_lifespan
+from orbit_net._cluster.actors.durable.shapes import interface_of, shape_of
+from orbit_net._cluster.node.application import call_factory, find_application, is_lifespan, yielded
+from orbit_net._tools.cli.backup_files import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net._tools.cli.parameters import Json
+from orbit_net._tools.cli.state_survey import check_cluster
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.node import OrbitNode
-from orbit_net.proto.orbit.node import CheckSchemaRequest, MigrateStateRequest
+from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.proto.orbit.node import MigrateStateRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
 
@@ -37,15 +42,8 @@ _PROGRESS: Final = 1.0
 _TOO_OLD: Final = "is not a node, or runs orbit_net 0.3.0 or earlier, which records no schemas"
 
 
-class _Result(NamedTuple):
-    errors: list[str]
-    warnings: list[str]
-
-
 def check(
-    application: Annotated[
-        str, typer.Argument(metavar="MODULE:OBJECT", help="An actor class or a list of them, as for 'serve'.")
-    ],
+    application: Annotated[str, typer.Argument(metavar="MODULE:OBJECT", help="The application, as for 'serve'.")],
     connection: ConnectionOptions,
     target: Annotated[
         str, typer.Argument(metavar="TARGET", help="A member of the running cluster.", show_default=False)
@@ -53,12 +51,15 @@ def check(
     *,
     file: SchemaFile = None,
     write: Annotated[bool, typer.Option("--write", help="Create or update the file, if the check passes.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Fail on warnings too.")] = False,
+    config: ConfigFile = None,
     json: Json = False,
 ) -> int:
     """Check whether classes can be deployed: compare them with a running cluster's schemas, or with a schema file.
 
-    The exit status is 0 if a node would start, even with warnings, and 1 if the classes would silently change or hide
-    stored values. Any other status means that the check could not be made.
+    The exit status is 1 if stored actors would be misread, unreadable or left behind under another name. What breaks
+    callers of the previous release, or a rollback, is a warning. Any status but 0 and 1 means that the check could not
+    be made. A factory is called with --config, or else with the configuration of a single node.
 
     Example::
 
@@ -67,81 +68,99 @@ def check(
     """
     if bool(target) == (file is not None) or (write and file is None):
         raise CommandError("give either a TARGET, or --file with or without --write", 2)
-    shapes = _shapes_of(application)
-    found = anyio.run(_check_cluster, target, connection, shapes) if file is None else _check_file(file, shapes, write)
-    if json:
-        print(json_format.dumps({"types": sorted(shapes), **found._asdict()}))
+    schemas = _schemas_of(application, config)
+    if file is None:
+        found = anyio.run(_check_cluster, target, connection, schemas)
     else:
-        lines = [*(f"warning: {one}" for one in found.warnings), *(f"error: {one}" for one in found.errors)]
-        verdict = "Incompatible" if found.errors else "Compatible"
-        lines.append(f"{verdict} with {file or target}: {', '.join(sorted(shapes))}")
+        found = _check_file(file, schemas, write=write, strict=strict)
+    errors, warnings = ([one for lines in part.values() for one in lines] for part in (found.errors, found.warnings))
+    types, at_fault = sorted(name for name, one in schemas.items() if one.stateful), found.at_fault(strict=strict)
+    if json:
+        print(json_format.dumps({"types": types, "errors": errors, "warnings": warnings}))
+    else:
+        lines = [*(f"warning: {one}" for one in warnings), *(f"error: {one}" for one in errors)]
+        verdict = "Incompatible" if at_fault else "Compatible"
+        lines.append(f"{verdict} with {file or target}: {', '.join(at_fault or types)}")
         print("\n".join(map(printable, lines)))
-    return int(bool(found.errors))
+    return int(bool(at_fault))
 
 
-def _shapes_of(application: str) -> dict[str, ActorShape]:
-    """Import an application, and return the shapes of its classes with state."""
+def _schemas_of(application: str, config: Path | None) -> dict[str, ActorSchema]:
+    """Import an application, and return the schemas of its classes. A lifespan is entered, but no node is opened."""
     try:
-        found = call_factory(find_application(application), None)
-        if is_lifespan(found):
-            raise ConfigurationError(f"{application} is a lifespan; name a list of its actor classes instead")
+        with TemporaryDirectory() as folder:
+            alone = {"name": "check", "listen": "127.0.0.1:0", "data": folder}
+            found = find_application(application)
+            settings = (
+                NodeConfig.load(config) if config and isroutine(found) else NodeConfig.load(environment={}, node=alone)
+            )
+            found = call_factory(found, settings)
+            if is_lifespan(found):
+                found = anyio.run(_yielded_by, found)
         if isinstance(found, OrbitNode):
             classes = found.actors._durable().classes  # noqa: SLF001 - not public
         else:
             given = found if isinstance(found, list | tuple) else [found]
             classes = {name_of(one): one for one in given if isinstance(one, type) and is_typed(one)}
         schemas = {name: ActorSchema.of(one) for name, one in classes.items()}
-        shapes = {name: shape_of(one) for name, one in schemas.items() if one.stateful}
+        shapes = [shape_of(one) for one in schemas.values() if one.stateful]
     except Exception as error:  # from the application's module too, and status 1 would mean that it is incompatible
         cause = error if isinstance(error, ConfigurationError) else f"{type(error).__name__}: {error}"
         raise CommandError(f"cannot load {application}: {cause}", 2) from error
     if not shapes:
         raise CommandError(f"{application} has no Actor class with state", 2)
-    return shapes
+    return schemas
 
 
-async def _check_cluster(target: str, connection: ConnectionOptions, shapes: Mapping[str, ActorShape]) -> _Result:
-    result = _Result([], [])
+async def _yielded_by(lifespan: Any) -> Any:
+    async with lifespan as found:
+        return yielded(found)
+
+
+async def _check_cluster(target: str, connection: ConnectionOptions, schemas: Mapping[str, ActorSchema]) -> Check:
     try:
         async with any_member(target, connection) as channel:
-            stub = StateServiceStub(channel, **connection.for_calls())
-            for name, shape in sorted(shapes.items()):
-                response = await stub.check_schema(CheckSchemaRequest(type=name, json=json_format.dumps(shape)))
-                result.errors.extend(response.errors)
-                result.warnings.extend(response.warnings)
+            return await check_cluster(StateServiceStub(channel, **connection.for_calls()), schemas)
     except CommandError as error:
         raise CommandError(str(error), 2) from error
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
             raise CommandError(f"{target} {_TOO_OLD}", 2) from error
         raise
-    return result
 
 
-def _check_file(file: Path, shapes: Mapping[str, ActorShape], write: bool) -> _Result:
-    recorded = {} if write and not file.exists() else read_file(file)
-    result, updated = _Result([], []), dict(recorded)
-    for name, shape in sorted(shapes.items()):
-        history = recorded.get(name, History())
-        found = Review(None, history, history.findings(shape)).after_approval(shape)
-        result.errors.extend(found.errors(name, f"--file {file}"))
-        result.warnings.extend(found.warnings(name))
-        updated[name] = with_current(found.history, shape)
-    result.warnings.extend(
-        f"{name} is in {file}, but not among the classes; if it was renamed, decorate it with @stored_as({name!r}), "
-        "and if its actors are deleted, remove it from the file"
-        for name in sorted(recorded.keys() - shapes.keys())
-    )
-    if not result.errors and write_schemas(updated) != write_schemas(recorded):
-        if write:
-            write_file(file, updated)
-        else:
-            result.warnings.append(f"{file} is out of date, so later changes may go unnoticed; update it with --write")
-    return result
+def _check_file(file: Path, schemas: Mapping[str, ActorSchema], *, write: bool, strict: bool) -> Check:
+    types, interfaces = Schemas({}, {}) if write and not file.exists() else read_file(file)
+    deployed = {
+        name: Deployed(types.get(name, History()), interfaces.get(name), interfaces.get(name, {}).get("reminders"))
+        for name in {*types, *interfaces}
+    }
+    found = Check(schemas, deployed, f"--file {file}")
+    updated = Schemas(dict(types), {name: one for name, one in interfaces.items() if name in types})
+    outdated = []
+    for name, schema in sorted(schemas.items()):
+        interface = updated.interfaces[name] = interface_of(schema)
+        if schema.stateful:
+            shape = shape_of(schema)
+            updated.types[name] = with_current(found.histories[name], shape)
+            earlier = shape["methods"].keys() & interfaces.get(name, interface)["reminders"]  # they may still be stored
+            interface["reminders"] = sorted(earlier.union(interface["reminders"]))
+        old, new = types.get(name, History()), updated.types.get(name, History())
+        # A file of 0.4.0 gains interfaces and steps with its next change, so that an upgrade fails no build.
+        is_extended = (interfaces.get(name), old.steps) != (interface, new.steps) and bool(interfaces or strict)
+        if is_extended or replace(new, steps=old.steps) != old:
+            outdated.append(name)
+    if write and not found.at_fault(strict=strict) and (outdated or interfaces.keys() - updated.interfaces.keys()):
+        write_file(file, updated)
+    elif outdated and not write and not found.at_fault(strict=False):
+        for name in outdated:
+            text = f"{file} is out of date for {name}, so later changes may go unnoticed; update it with --write"
+            found.warnings[name].append(text)
+    return found
 
 
-def read_file(file: Path) -> dict[str, History]:
-    """Return the histories in a schema file. Raises :class:`CommandError`."""
+def read_file(file: Path) -> Schemas:
+    """Return the content of a schema file. Raises :class:`CommandError`."""
     try:
         return read_schemas(file.read_bytes())
     except FileNotFoundError:
@@ -152,12 +171,12 @@ def read_file(file: Path) -> dict[str, History]:
         raise CommandError(f"cannot read {file}: {error}", 2) from None
 
 
-def write_file(file: Path, types: Mapping[str, History]) -> None:
+def write_file(file: Path, schemas: Schemas) -> None:
     """Replace a schema file atomically. Raises :class:`CommandError`."""
     real = file.resolve()
     temporary = real.with_name(f".{real.name}.{os.getpid()}")
     try:
-        temporary.write_bytes(write_schemas(types).encode())
+        temporary.write_bytes(write_schemas(schemas).encode())
         temporary.replace(real)
     except OSError as error:
         temporary.unlink(missing_ok=True)

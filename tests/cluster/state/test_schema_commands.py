@@ -5,6 +5,7 @@ import re
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import make_dataclass
+from decimal import Decimal
 from types import SimpleNamespace
 
 import anyio
@@ -12,14 +13,16 @@ import pytest
 
 from orbit_net._cluster.actors.durable import migration
 from orbit_net._cluster.node import schemas
+from orbit_net._tools.cli import state_survey
 from orbit_net._tools.cli.failure import RPC_STATUS
 from orbit_net.cli import main
 from orbit_net.client import Channel
-from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.errors import ConfigurationError, InvocationFailed, RpcError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.orbit.node import MigrateStateRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
+from support import purses
 from support.etcd_server import free_ports
 from support.scripted_actors import run, scripted
 from support.settle import until
@@ -239,3 +242,97 @@ async def test_migration_is_rejected_while_a_peer_runs_the_old_class(cli, tmp_pa
         await until(lambda: a.directory.knows(b.node_id))
         await cli("state migrate --plaintext", a.address, "Box", status=RPC_STATUS + Status.FAILED_PRECONDITION.value)
     assert "b runs another version of the class" in cli.errors
+
+
+async def check(cli, application, *options, status=0):
+    sys.modules["shop"].APP = application
+    return await cli("state check shop:APP", *options, status=status)
+
+
+@pytest.mark.parametrize("source", ["file", "cluster", "large cluster"])
+async def test_check_fails_for_lost_actors_and_warns_of_callers_and_rollbacks(cli, tmp_path, monkeypatch, source):
+    async def execute(self, number: int, *, note: str) -> None: ...
+
+    if source == "large cluster":
+        monkeypatch.setattr(state_survey, "MAX_ACTORS", 1)
+    [config] = configure(tmp_path)
+    await fill(config, 5, 6, 7)
+    async with started(config, OLD) as node:
+        await check(cli, OLD, "--write", "--file", file := tmp_path / "schemas.json")
+        where = ["--file", file] if source == "file" else ["--plaintext", node.address]
+        await check(cli, OLD, "--strict", *where)
+        other = type("Other", (OLD,), {})
+        printed = await check(cli, [purses.purse(credit=str), other], *where, status=1)
+        assert ("state.credit" in printed, "Other" in printed) == (True, False)
+        await check(cli, purses.purse(2, {1: dict.items}, credit=str), *where, status=1)
+        assert '@stored_as("Box")' in await check(cli, other, *where, status=1)
+        for kind, path in (purses.purse(credit=Decimal), "state.credit"), (purse("credit", execute=execute), "(note)"):
+            printed = await check(cli, kind, *where)
+            assert (path in printed, "reminder" in printed) == (True, False)
+            await check(cli, kind, "--strict", *where, status=1)
+
+
+async def test_check_takes_a_node_factory_and_a_lifespan(cli, tmp_path):
+    def factory(config):
+        node = OrbitNode(config)
+        node.register(OLD)
+        return node
+
+    async def lifespan(config):
+        yield [RENAMED]
+
+    await check(cli, factory, "--write", "--file", file := tmp_path / "schemas.json")
+    await check(cli, factory, "--strict", "--file", file, "--config", *configure(tmp_path))
+    assert "state.credit" in await check(cli, lifespan, "--file", file, status=1)
+
+
+@pytest.mark.parametrize("steps", [None, {1: purses.refuse}])
+async def test_schema_file_requires_a_step_until_its_removal_is_accepted(cli, tmp_path, steps):
+    where, last = ["--file", tmp_path / "schemas.json"], purses.purse(2, steps, balance=Decimal)
+    for kind in (purses.CENTS, purses.EUROS):
+        await check(cli, kind, "--write", *where)
+        await check(cli, kind, "--strict", *where)
+    await cli("state accept", code_in(await check(cli, last, *where, status=1)), *where)
+    await check(cli, last, "--write", *where)
+    await check(cli, last, "--strict", *where)
+
+
+async def test_schema_file_without_interfaces_stays_as_it_is_until_a_class_changes(cli, tmp_path):
+    await check(cli, OLD, "--write", "--file", file := tmp_path / "schemas.json")
+    file.write_text(text := json.dumps({"format": 1, "types": json.loads(file.read_text())["types"]}))
+    assert "warning" not in await check(cli, OLD, "--write", "--file", file)
+    assert file.read_text() == text
+
+
+@pytest.mark.parametrize("directory", ["static", "raft"])
+async def test_backup_from_before_a_deleted_hook_is_not_read_without_it(cli, tmp_path, directory):
+    [config] = configure(tmp_path, directory=directory)
+    async with started(config, purses.CENTS) as node:
+        await purses.put(node.actors, purses.CENTS, balance=1250)
+        await cli("backup --plaintext", node.address, tmp_path / "backup")
+    (tmp_path / "a").rename(tmp_path / "lost")
+    await cli("snapshot restore", tmp_path / "backup", "--config", config)
+    async with started(config, bare := purses.purse(2, balance=Decimal)) as node:
+        with pytest.raises(InvocationFailed, match=r"state\.balance"):
+            await purses.balance(node.actors, bare)
+        await cli("state migrate --plaintext", node.address, "Box", status=1)
+    async with started(config, purses.EUROS) as node:
+        assert await purses.balance(node.actors, purses.EUROS) == Decimal("12.5")
+        await check(cli, bare, "--plaintext", node.address, status=1)
+        await cli("state migrate --plaintext", node.address, "Box")
+        await check(cli, bare, "--strict", "--plaintext", node.address)
+
+
+async def test_node_reads_its_schemas_only_after_a_save_and_for_status(cli, tmp_path, monkeypatch):
+    [config] = configure(tmp_path)
+    async with started(config, OLD) as node:
+        loads, load = [], node.actors.store.load
+        monkeypatch.setattr(node.actors.store, "load", lambda name: loads.append(name) or load(name))
+        await schemas.check_schemas(node._parts)
+        assert "#schema/Box" not in loads
+        await purses.put(node.actors, OLD, credit=1)
+        for _ in range(3):
+            await schemas.check_schemas(node._parts)
+        assert loads.count("#schema/Box") == 1
+        await cli("status --interval 0 --plaintext", node.address)
+        assert loads.count("#schema/Box") > 1

@@ -79,7 +79,10 @@ class Actor(Generic[State]):
 
     @classmethod
     def upgrade_state(cls, data: Any, version: int) -> Any:
-        """Return the JSON value ``data``, stored under the schema ``version``, in the form of ``version + 1``."""
+        """Return the JSON value ``data``, stored under the schema ``version``, in the form of ``version + 1``.
+
+        It must have no other effect: a node also calls it with made-up data, to learn which steps it has.
+        """
         return data
 
     @property

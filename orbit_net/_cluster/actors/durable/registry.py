@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -32,7 +33,7 @@ class ActorClass(ActorType):
         local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
         super().__init__(actor_class, name, factory, local)
         self.invocable |= {RELEASE, REMIND, REPAIR}
-        self.schema = ActorSchema.of(actor_class)
+        self.schema = copy(ActorSchema.of(actor_class))  # with the gaps of this node's store
         for method in self._methods:
             self.schema.method(method)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from contextlib import suppress
-from functools import cached_property, partial, reduce
+from functools import cached_property, partial
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin
 
@@ -14,6 +14,7 @@ from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is
 from orbit_net._cluster.actors.durable.classes import is_message
 from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
 from orbit_net._cluster.actors.durable.rebuilt import marking_rebuilt
+from orbit_net._cluster.actors.durable.samples import leaves_of
 from orbit_net._cluster.actors.durable.state import StateCodec
 from orbit_net._cluster.actors.durable.tags import inlined
 from orbit_net._cluster.actors.durable.unions import FOR_OLD_PROXY
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.header import Header
     from orbit_net._cluster.actors.durable.state import StoredState
     from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
+    from orbit_net._cluster.actors.durable.upgrade_steps import Gap
 
 TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
@@ -152,6 +154,8 @@ class ActorSchema:
         self.version: int = actor_class.schema_version
         self.has_hook = sum("upgrade_state" in vars(base) for base in actor_class.__mro__) > 1
         """Whether the class overrides ``upgrade_state``."""
+        self.gaps: Sequence[tuple[Gap, str]] = ()
+        """The conversions that the hook lacks, with their messages. They depend on the store, so set them on a copy."""
         self._methods: dict[str, MethodSchema] = {}
         name = actor_class.__name__
         if type(self.version) is not int or self.version < 1:
@@ -187,19 +191,35 @@ class ActorSchema:
 
     def upgraded(self, data: Any, version: int) -> StoredState:
         """Return stored state as text of the current schema. Raises :class:`Mismatch`, or the upgrade hook's error."""
-        if version > self.version:
-            raise Mismatch(f"it has schema version {version}, and this node's class has only {self.version}")
         return self.state.completed(self.upgraded_json(data, version))
 
     def upgraded_json(self, data: Any, version: int) -> Any:
-        """Return the JSON of a state after each ``upgrade_state`` step from ``version``. Raises the hook's error."""
-        steps = range(version, self.version)
-        return marking_rebuilt(partial(reduce, self._upgrade, steps), data) if steps else data
+        """Return the JSON of a state after each ``upgrade_state`` step from ``version``. Raises as :meth:`upgraded`."""
+        if version > self.version:
+            raise Mismatch(f"it has schema version {version}, and this node's class has only {self.version}")
+        return marking_rebuilt(partial(self._upgrade, version), data) if version < self.version else data
 
-    def _upgrade(self, data: Any, version: int) -> Any:
+    def _upgrade(self, first: int, data: Any) -> Any:
+        passed = []
+        for version in range(first, self.version):
+            for gap, message in self.gaps:
+                if gap.version == version:
+                    if not gap.changes:
+                        raise Mismatch(message)
+                    passed.append((gap, message, leaves_of(data)))
+            data = self.upgrade_step(data, version)
+        for gap, message, before in passed:
+            if gap.affects(before, leaves_of(data)):
+                raise Mismatch(message)
+        return data
+
+    def upgrade_step(self, data: Any, version: int) -> Any:
+        """Call ``upgrade_state`` once."""
         hook = self.actor_class.upgrade_state
         if inspect.isfunction(hook) and hook.__code__.co_argcount == 3 and not hook.__defaults__:
             raise Mismatch("upgrade_state must be a @classmethod")
+        if inspect.iscoroutinefunction(hook):
+            raise Mismatch("upgrade_state must not be async")
         if (upgraded := hook(data, version)) is None and data is not None:
             raise Mismatch(f"upgrade_state returned None for version {version}; it must return the data")
         return upgraded

@@ -15,19 +15,29 @@ import anyio
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.durable.clock_mark import BEYOND
 from orbit_net._cluster.actors.durable.inspection import read_parts
-from orbit_net._cluster.actors.durable.shape_history import History, code_of, decode_history, errors_in, text_of
+from orbit_net._cluster.actors.durable.shape_history import (
+    RESTORED,
+    History,
+    code_of,
+    decode_history,
+    errors_in,
+    text_of,
+)
 from orbit_net._cluster.actors.durable.shapes import digest, shape_of
+from orbit_net._cluster.actors.durable.upgrade_steps import Gap, expected_gaps, hook_warnings, review_steps
 from orbit_net._cluster.state.ids import id_of
 from orbit_net._cluster.state.listing import list_actors
-from orbit_net._cluster.state.store import MAX_ID, Conflict, Write
+from orbit_net._cluster.state.store import MAX_ID, SCHEMAS, Conflict, Record, Write
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.durable.shape_rules import Finding
     from orbit_net._cluster.actors.durable.shapes import ActorShape
-    from orbit_net._cluster.state.store import Due, Record, StateStore
+    from orbit_net._cluster.state.store import Due, StateStore
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -49,11 +59,20 @@ def _prefix(actor_type: str) -> str:
 
 def record_of(actor_type: str) -> str:
     """Return the ID of a type's record."""
-    return f"#schema/{_prefix(actor_type)}"[:MAX_ID]
+    return f"{SCHEMAS}{_prefix(actor_type)}"[:MAX_ID]
 
 
-def _how_to_accept(actor_type: str, code: str, option: str = _CONFIG) -> str:
+def how_to_accept(actor_type: str, code: str, option: str = _CONFIG) -> str:
+    """Return the command that accepts a change."""
     return f"orbit-net state accept {_prefix(actor_type)}/{code} {option}"
+
+
+def gap_text(actor_type: str, gap: Gap, option: str = _CONFIG) -> str:
+    """Return the message of a gap."""
+    return (
+        f"{text_of(actor_type, gap.finding)}. Only if no stored value needs that, run this before the nodes start: "
+        f"{how_to_accept(actor_type, gap.code, option)}"
+    )
 
 
 def _code_of_damaged(record: Record) -> str:
@@ -68,8 +87,17 @@ def history_in(record: Record | None, actor_type: str) -> History:
         assert record is not None
         raise Incompatible(
             f"cannot check {actor_type} against its stored schemas in the record {record.actor}: {error}. "
-            f"To discard them, run: {_how_to_accept(actor_type, _code_of_damaged(record))}"
+            f"To discard them, run: {how_to_accept(actor_type, _code_of_damaged(record))}"
         ) from None
+
+
+def as_restored(record: Record) -> Record:
+    """Return a record of a backup as a restore writes it: a history is marked as lacking the later releases."""
+    if record.actor.startswith(SCHEMAS):
+        with suppress(ValueError):  # a node reports the damage
+            data = decode_history(record.data).approving(RESTORED).encode()
+            return Record(record.actor, record.version, record.fence, data, record.due)
+    return record
 
 
 async def save(store: StateStore, actor_type: str, record: Record | None, history: History) -> bool:
@@ -142,6 +170,16 @@ class Review(NamedTuple):
     history: History
     findings: list[Finding]
 
+    def for_reminders(self, shape: ActorShape, methods: Collection[str] | None) -> Review:
+        """Return the review for a store whose reminders call only ``methods``; None stands for any."""
+        if methods is None:
+            return self._replace(findings=[one for one in self.findings if not one.method or errors_in([one])])
+        # From now on, reminders of these methods are stored in the new shape.
+        unused = [one for one in self.findings if one.method and one.method not in methods]
+        return Review(
+            self.record, self.history.accepting(shape, unused), [one for one in self.findings if one not in unused]
+        )
+
     def after_approval(self, shape: ActorShape) -> Review:
         """Return the review without its errors, if an operator has accepted exactly those."""
         errors = errors_in(self.findings)
@@ -150,14 +188,14 @@ class Review(NamedTuple):
         warnings = [one for one in self.findings if one not in errors]
         return Review(self.record, self.history.accepting(shape, errors), warnings)
 
-    def errors(self, actor_type: str, option: str = _CONFIG) -> list[str]:
+    def errors(self, actor_type: str, option: str = _CONFIG, reminders: Collection[str] | None = None) -> list[str]:
         """Return the messages of its errors, and the command that accepts them with ``option``."""
         errors = errors_in(self.findings)
-        lines = [text_of(actor_type, one) for one in errors[:_MAX_SHOWN]]
+        lines = [text_of(actor_type, one, reminders) for one in errors[:_MAX_SHOWN]]
         if len(errors) > _MAX_SHOWN:
             lines.append(f"{actor_type} has {len(errors) - _MAX_SHOWN} more such changes")
         if errors:
-            lines.append(f"If this is intended, run: {_how_to_accept(actor_type, code_of(errors), option)}")
+            lines.append(f"If this is intended, run: {how_to_accept(actor_type, code_of(errors), option)}")
         return lines
 
     def warnings(self, actor_type: str) -> list[str]:
@@ -173,15 +211,10 @@ async def review(store: StateStore, actor_type: str, shape: ActorShape) -> Revie
     findings = history.findings(shape)
     if findings and not await has_actors(store, actor_type):
         return Review(record, history.without_conflicts(shape), [])
+    found = Review(record, history, findings)
     if any(one.method for one in findings):
-        methods = await reminder_methods(store, actor_type)
-        if methods is None:
-            findings = [one for one in findings if not one.method or errors_in([one])]
-        else:
-            # From now on, reminders of these methods are stored in the new shape.
-            unused = [one for one in findings if one.method and one.method not in methods]
-            history, findings = history.accepting(shape, unused), [one for one in findings if one not in unused]
-    return Review(record, history, findings).after_approval(shape)
+        found = found.for_reminders(shape, await reminder_methods(store, actor_type))
+    return found.after_approval(shape)
 
 
 class ShapeGuard:
@@ -189,11 +222,14 @@ class ShapeGuard:
 
     def __init__(self) -> None:
         self.shapes: dict[str, ActorShape] = {}
+        self.schemas: dict[str, ActorSchema] = {}
         self.digests: dict[str, str] = {}
         self.pending: set[str] = set()
-        """The types that are not admitted yet."""
+        """The types that are not admitted yet, or whose record must be read again before their next activation."""
+        self.written: set[str] = set()
+        """The types whose actors were saved since their record was read."""
         self.earlier: dict[str, int] = {}
-        """For each type, the number of other forms in which its state may be stored."""
+        """For each admitted type, the number of other forms in which its state may be stored."""
         self._versions: dict[str, int] = {}
         self._attempts: dict[str, _Attempt] = {}
 
@@ -201,12 +237,19 @@ class ShapeGuard:
         """Register a class with state."""
         self.shapes[actor_type] = shape_of(schema)
         self.digests[actor_type] = digest(self.shapes[actor_type])
+        self.schemas[actor_type] = schema
+        self.earlier.pop(actor_type, None)
         self.pending.add(actor_type)
+
+    def invalidate(self) -> None:
+        """Record that the store may have been replaced or restored."""
+        self._versions.clear()
+        self.pending.update(self.shapes)
 
     async def check(self, store: StateStore) -> None:
         """Compare all pending types, and write nothing. Raises :class:`Incompatible`, and the errors of the store."""
         errors: list[str] = []
-        for name in sorted(self.pending):
+        for name in sorted(self.pending - self.earlier.keys()):
             errors += (await review(store, name, self.shapes[name])).errors(name)
         if errors:
             raise _incompatible(errors)
@@ -231,7 +274,8 @@ class ShapeGuard:
             else:
                 attempt = self._attempts[name] = _Attempt()
                 try:
-                    await self._record(store, name)
+                    await (self._follow if name in self.earlier else self._record)(store, name)
+                    self.pending.discard(name)
                 except Exception as error:  # noqa: BLE001 - raised below
                     attempt.error = error
                 finally:
@@ -241,35 +285,50 @@ class ShapeGuard:
                 raise attempt.error
 
     async def _record(self, store: StateStore, name: str) -> None:
-        shape = self.shapes[name]
+        shape, schema = self.shapes[name], self.schemas[name]
         for _ in range(_ATTEMPTS):
             found = await review(store, name, shape)
             if errors := found.errors(name):
                 raise _incompatible(errors)
-            history = found.history.starting(shape)
+            history, gaps = review_steps(found.history, schema, shape)
+            warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(history, schema)]
+            if (expected := expected_gaps(history, schema, gaps)) and await has_actors(store, name):
+                warnings += [gap_text(name, one) for one in expected]
+            history = history.starting(shape)
             if await save(store, name, found.record, history):
-                for warning in found.warnings(name):
+                for warning in warnings:
                     _log.warning("a class differs from its stored state: %s", warning)
-                self.earlier[name] = history.earlier(shape)
-                self.pending.discard(name)
+                self._adopt(name, history, gaps)
                 return
         raise _contended(name)
 
-    async def refresh(self, store: StateStore) -> None:
-        """Update :attr:`earlier`, and record a shape again that was dropped although this node may write it.
+    def _adopt(self, name: str, history: History, gaps: list[Gap]) -> None:
+        self.schemas[name].gaps = [(one, gap_text(name, one)) for one in gaps]
+        self.earlier[name] = history.earlier(self.shapes[name])
+
+    async def refresh(self, store: StateStore, *, only_written: bool = False) -> None:
+        """Read the records of the admitted types again, unless the store fails."""
+        for name in sorted((self.written if only_written else set(self.shapes)) - self.pending):
+            self.written.discard(name)
+            try:
+                await self._follow(store, name)
+            except StorageError:
+                self.written.add(name)
+
+    async def _follow(self, store: StateStore, name: str) -> None:
+        """Follow a type's record, and record its shape again if that was dropped although this node may write it.
 
         That happens if the store is replaced, or if a conflicting class starts while the type has no actors.
         """
-        for name in sorted(self.shapes.keys() - self.pending):
-            with suppress(StorageError, Incompatible):
-                shape, record = self.shapes[name], await store.load(record_of(name))
-                if record is None or record.version != self._versions.get(name):
-                    history = history_in(record, name)
-                    self.earlier[name] = history.earlier(shape)
-                    if record is not None and history.has(shape):
-                        self._versions[name] = record.version
-                    elif History().starting(shape).fitted()[0].entries and await has_actors(store, name):
-                        await save(store, name, record, history.starting(shape))
+        shape, record = self.shapes[name], await store.load(record_of(name))
+        if record is None or record.version != self._versions.get(name):
+            with suppress(Incompatible):
+                history, gaps = review_steps(history_in(record, name), self.schemas[name], shape)
+                self._adopt(name, history, gaps)
+                if record is not None and history.has(shape):
+                    self._versions[name] = record.version
+                elif History().starting(shape).fitted()[0].entries and await has_actors(store, name):
+                    await save(store, name, record, history.starting(shape))
 
 
 class _Attempt:

@@ -3,12 +3,14 @@
 Its stored form is the record ``#schema/Type``, or an entry of a schema file::
 
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
+
+The optional field ``steps`` has a :class:`Step` for each earlier version. 0.4.0 drops it when it writes.
 """
 
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json
@@ -16,7 +18,7 @@ from orbit_net._cluster.actors.durable.shape_rules import RULES, Finding, Verdic
 from orbit_net._cluster.actors.durable.shapes import digest, state_part
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Iterable, Mapping
 
     from orbit_net._cluster.actors.durable.shapes import ActorShape
 
@@ -24,7 +26,25 @@ FORMAT: Final = 1
 MAX_BYTES: Final = 512 * 1_024
 MAX_SHAPES: Final = 64
 _MAX_APPROVED: Final = 16
-_OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted")
+_OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted", "removed")
+RESTORED: Final = "restored"
+"""Among the approved codes from a restore until the next start: later releases are missing from the history."""
+_MIGRATED: Final = "migrated"
+"""Among the accepted keys of an entry that stays only for removed fields or reminders."""
+
+
+class Step(NamedTuple):
+    """The conversion from one version to the next.
+
+    Attributes:
+        sample: A state of that version, or None if its shape is unknown.
+        converts: The paths that ``upgrade_state`` has changed in it; only ``state`` if they are unknown.
+        suspects: The paths whose name or type has changed with the version.
+    """
+
+    sample: Any = None
+    converts: tuple[str, ...] = ()
+    suspects: tuple[str, ...] = ()
 
 
 class Entry(NamedTuple):
@@ -48,14 +68,11 @@ def code_of(findings: Iterable[Finding]) -> str:
     return digest(sorted({_key(one) for one in errors_in(findings)}))
 
 
-def text_of(actor_type: str, finding: Finding) -> str:
-    """Return the message of a finding."""
-    _, change, remedy = RULES[finding.rule]
-    if finding.method and "upgrade_state" in remedy:
-        remedy = "keep this method for the stored reminders, and add another"
-    remedy = remedy.replace('"old"', json.dumps(finding.path.rpartition(".")[2]))
-    place = f"a reminder's {finding.path}" if finding.method else finding.path
-    return f"{actor_type}, {place}: {change}: {finding.example}. Remedy: {remedy}"
+def text_of(actor_type: str, finding: Finding, reminders: Collection[str] | None = None) -> str:
+    """Return the message of a finding. ``reminders`` are the methods that have some, if that is known."""
+    is_reminder = finding.method and (reminders is None or finding.method in reminders)
+    place = f", a reminder's {finding.path}" if is_reminder else f", {finding.path}" * (finding.path != actor_type)
+    return f"{actor_type}{place}: {RULES[finding.rule].change}: {finding.example}. Remedy: {finding.remedy}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,12 +84,25 @@ class History:
         started: The digest of the shape with which a node has started last.
         epoch: A counter of the changes of ``started``. A migration is void if it changes.
         approved: The codes that an operator has accepted, and that no node has used yet.
+        steps: The conversion from each earlier version. It outlives a migration, since old records may come back.
     """
 
     entries: tuple[Entry, ...] = ()
     started: str = ""
     epoch: int = 0
     approved: tuple[str, ...] = ()
+    steps: Mapping[int, Step] = field(default_factory=dict)
+
+    @property
+    def previous(self) -> ActorShape | None:
+        """The shape of the last deployment."""
+        shapes = [one.shape for one in self.entries]
+        return next((one for one in reversed(shapes) if digest(one) == self.started), shapes[-1] if shapes else None)
+
+    @property
+    def stored(self) -> list[ActorShape]:
+        """The shapes in which state may be stored."""
+        return [one.shape for one in self.entries if _MIGRATED not in one.accepted]
 
     def has(self, shape: ActorShape) -> bool:
         """Return whether a shape is recorded."""
@@ -80,7 +110,24 @@ class History:
 
     def earlier(self, shape: ActorShape) -> int:
         """Return the number of forms of the state other than that of ``shape``."""
-        return len({digest(state_part(one.shape)) for one in self.entries} - {digest(state_part(shape))})
+        return len({digest(state_part(one)) for one in self.stored} - {digest(state_part(shape))})
+
+    def needs_hook(self, shape: ActorShape) -> bool:
+        """Return whether a shape without ``upgrade_state`` may misread the state of an earlier version."""
+        return any(
+            one.rule == "hook" and not {_MIGRATED, _key(one)} & set(accepted)
+            for old, accepted in self.entries
+            for one in compare(old, shape)
+        )
+
+    def accepts_no_hook(self, version: int, shape: ActorShape) -> bool:
+        """Return whether an operator has accepted that a shape reads a version without ``upgrade_state``."""
+        return any(
+            one.rule == "hook" and _key(one) in accepted
+            for old, accepted in self.entries
+            if old["version"] == version
+            for one in compare(old, shape)
+        )
 
     def findings(self, shape: ActorShape) -> list[Finding]:
         """Return the errors and warnings of a shape against all recorded ones, except the accepted ones."""
@@ -94,27 +141,31 @@ class History:
         both, and a field is used again only if the last deployment lacked it. A rollback is neither.
         """
         changes = [[] if one.shape == shape else compare(one.shape, shape) for one in self.entries]
-        last = len(changes) - 1
-        recent = [index for index, one in enumerate(self.entries) if index == last or digest(one.shape) == self.started]
+        last, previous = len(changes) - 1, self.previous
+        running = [index for index, one in enumerate(self.entries) if one.shape is previous]
+        recent = sorted({*running, last}) if running else []
         has_shape, has_state = self.has(shape), any(state_part(one.shape) == state_part(shape) for one in self.entries)
 
         def is_rollback(finding: Finding) -> bool:
             return has_shape if finding.method else has_state
 
         added = [{(one.method, one.field): one for one in changes[index] if one.rule == "added"} for index in recent]
-        removed = {one.path for index in recent for one in changes[index] if one.rule == "removed"}
+        removed = {one.path for index in running for one in changes[index] if one.rule == "removed"}
         result = []
         for index, (old, accepted) in enumerate(self.entries):
             found = [
                 one
                 for one in changes[index]
-                if one.rule not in _OF_ONE_DEPLOYMENT or (index in recent and not is_rollback(one))
+                if one.rule not in _OF_ONE_DEPLOYMENT or (index in running and not is_rollback(one))
+                if one.method or _MIGRATED not in accepted
             ]
-            if any(one.shape["version"] > old["version"] and "hook" not in one.shape for one in self.entries):
-                found = [one._replace(rule="hook") if one.rule == "unconverted" else one for one in found]
-            if index not in recent and not has_state:  # perhaps the last step of a rename in several deployments
+            if not any(one.shape["version"] > old["version"] and "hook" not in one.shape for one in self.entries):
+                found = [one for one in found if one.rule != "hook"]  # none was deleted; see upgrade_steps
+            if (
+                index not in running and not has_state and _MIGRATED not in accepted
+            ):  # perhaps the last step of a rename in several deployments
                 renames = (one for one in changes[index] if one.rule == "renamed" and one.path in removed)
-                found += [one._replace(rule="replaced") for one in renames]
+                found += [one._replace(rule="replaced", is_alike=False) for one in renames]
             for one in compare(old, self.entries[last].shape) if added[-1] else ():
                 if one.rule == "removed" and all((one.method, one.field) in fields for fields in added):
                     rule = "restored" if is_rollback(one) else "reused"
@@ -136,6 +187,15 @@ class History:
         )
         return replace(self, entries=entries, approved=tuple(one for one in self.approved if one != code_of(findings)))
 
+    def accepting_failures(self, findings: Collection[Finding]) -> History:
+        """Record that no state in the present shapes is affected by some findings."""
+        keys = sorted(set(map(_key, findings)))
+        return replace(self, entries=tuple(Entry(shape, (*accepted, *keys)) for shape, accepted in self.entries))
+
+    def has_accepted(self, finding: Finding) -> bool:
+        """Return whether a finding about the state is accepted for the oldest shape."""
+        return not finding.method and any(_key(finding) in one.accepted for one in self.entries[:1])
+
     def without_conflicts(self, shape: ActorShape) -> History:
         """Drop the shapes against which ``shape`` has errors. That is right if nothing is stored."""
         pairs = zip(self.entries, self._by_entry(shape), strict=True)
@@ -143,12 +203,19 @@ class History:
 
     def starting(self, shape: ActorShape) -> History:
         """Return the history after a node has started with a shape, whose new values no acceptance covers."""
+        approved = tuple(one for one in self.approved if one != RESTORED)
         if self.has(shape) and self.started == digest(shape):
-            return self
+            return replace(self, approved=approved)
         entries = [Entry(shape) if one.shape == shape else one for one in self.entries]
         if not self.has(shape):
             entries.append(Entry(shape))
-        return replace(self, entries=tuple(entries), started=digest(shape), epoch=self.epoch + 1)
+        # After a rollback, the next release may use these versions for other conversions.
+        undone = {
+            version: Step(converts=("state",) * bool(one.converts))
+            for version, one in self.steps.items()
+            if version >= shape["version"]
+        }
+        return History(tuple(entries), digest(shape), self.epoch + 1, approved, {**self.steps, **undone})
 
     def migrated(self, shape: ActorShape, *, has_unknown: bool, methods: Collection[str] | None) -> History:
         """Retire the shapes that no longer matter once all state has been rewritten in ``shape``.
@@ -164,7 +231,9 @@ class History:
 
         same = {"version": shape["version"]}  # a hook may have left a removed field in place
         kept = (
-            one for one in self.entries if one.shape == shape or any(map(matters, compare(one.shape | same, shape)))
+            one if one.shape == shape or _MIGRATED in one.accepted else Entry(one.shape, (*one.accepted, _MIGRATED))
+            for one in self.entries
+            if one.shape == shape or any(map(matters, compare(one.shape | same, shape)))
         )
         return replace(self, entries=tuple(sorted(kept, key=lambda one: one.shape == shape)), started=digest(shape))
 
@@ -181,7 +250,10 @@ class History:
     def fitted(self) -> tuple[History, int]:
         """Return a history that fits a record, and the number of shapes that it has lost although they matter."""
         history, lost = self if _fits(self) else self.without_redundant(), 0
-        while not _fits(history):
+        if len(history.encode()) > MAX_BYTES:
+            steps = {version: Step(converts=("state",) * bool(one.converts)) for version, one in self.steps.items()}
+            history = replace(history, steps=steps)
+        while history.entries and not _fits(history):
             history, lost = replace(history, entries=history.entries[1:]), lost + 1
         return history, lost
 
@@ -189,7 +261,20 @@ class History:
         """Return the data of the record."""
         schemas = [one._asdict() for one in self.entries]
         fields = {"schemas": schemas, "started": self.started, "epoch": self.epoch, "approved": self.approved}
-        return json.dumps({"format": FORMAT, **fields}, separators=(",", ":")).encode()
+        return json.dumps({"format": FORMAT, **fields, **self.step_fields()}, separators=(",", ":")).encode()
+
+    def step_fields(self) -> dict[str, Any]:
+        """Return the field ``steps``, unless it is empty."""
+        steps = {str(version): one._asdict() for version, one in self.steps.items()}
+        return {"steps": steps} if steps else {}
+
+
+def read_steps(stored: Mapping[str, Any]) -> dict[int, Step]:
+    """Return the steps of a parsed history."""
+    return {
+        int(version): Step(one["sample"], tuple(map(str, one["converts"])), tuple(map(str, one["suspects"])))
+        for version, one in stored.get("steps", {}).items()
+    }
 
 
 def _fits(history: History) -> bool:
@@ -202,8 +287,10 @@ def decode_history(data: bytes) -> History:
         stored = read_json(data)
         if stored["format"] == FORMAT:
             entries = tuple(read_entry(one["shape"], one["accepted"]) for one in stored["schemas"])
-            return History(entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]))
-    except (ValueError, TypeError, KeyError, RecursionError):
+            return History(
+                entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]), read_steps(stored)
+            )
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise ValueError("it is damaged") from None
     raise ValueError(f"it has format {stored['format']!r:.20}, and this release reads only {FORMAT}")
 

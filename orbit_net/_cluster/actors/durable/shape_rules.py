@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -12,15 +13,16 @@ if TYPE_CHECKING:
 
 
 class Verdict(Enum):
-    """The effect of a change on the start of a node."""
+    """The effect of a change on the start of a node. After a failure it starts, but ``state check`` fails."""
 
     SAFE = "starts"
     WARNING = "warns"
+    FAILURE = "fails"
     ERROR = "stops"
 
 
 class Rule(NamedTuple):
-    """A kind of change. docs/cluster/changing-actors.md has the table of all."""
+    """A kind of change. docs/reference/schema-rules.md has the table of all."""
 
     verdict: Verdict
     change: str
@@ -29,22 +31,22 @@ class Rule(NamedTuple):
 
 _CONVERT: Final = "raise schema_version and convert the values in upgrade_state"
 _KEEP_NAME: Final = 'keep the stored name with Annotated[T, stored_as("old")]'
-_ERROR, _WARNING = Verdict.ERROR, Verdict.WARNING
+_KEEP_TYPE: Final = (
+    'if it was renamed, decorate the class with @stored_as("old"); '
+    "if its state is no longer needed, delete its actors, and its entry in a schema file"
+)
+_ERROR, _FAILURE, _WARNING = Verdict.ERROR, Verdict.FAILURE, Verdict.WARNING
 
 RULES: Final = {
     "added": Rule(Verdict.SAFE, "a field with a default is added", "nothing"),
-    "removed": Rule(_WARNING, "a field is removed", f"if it was renamed, {_KEEP_NAME}"),
+    "widened": Rule(Verdict.SAFE, "a number gets a wider type", "nothing"),
+    "removed": Rule(_WARNING, "a field is removed", f"if another field replaces it, {_CONVERT}"),
     "replaced": Rule(
         _WARNING,
         "a field is removed, and idle actors lack a later one that could hold its values",
-        "if that one replaces it, copy the values in upgrade_state",
+        f"if that one replaces it, {_CONVERT}",
     ),
     "restored": Rule(_WARNING, "a rollback restores a removed field", "if it has a new meaning, give it a new name"),
-    "required": Rule(_WARNING, "a field or parameter without a default is added", "give it a default"),
-    "unreadable": Rule(_WARNING, "a type, union or enum no longer reads some stored values", _CONVERT),
-    "method": Rule(
-        _WARNING, "a reminder's method, or its last parameter, is removed", "keep it while reminders use it"
-    ),
     "parameter": Rule(
         _WARNING, "a reminder's parameter gets another name", "if it has a new meaning, add another method instead"
     ),
@@ -55,17 +57,40 @@ RULES: Final = {
     ),
     "unconverted": Rule(
         _WARNING,
-        "schema_version is raised without upgrade_state, for a change that would stop the node",
-        "convert the values in upgrade_state",
+        "schema_version is raised without a step in upgrade_state",
+        "if a unit or meaning has changed, add the step",
     ),
-    "newer": Rule(_WARNING, "schema_version is lowered", "deploy the newer code again, or restore a backup"),
+    "unused": Rule(_WARNING, "upgrade_state has a step that never runs", "raise schema_version by one for each step"),
+    "caller": Rule(
+        _WARNING,
+        "a call from the previous release breaks",
+        "keep this method as it was until its callers are upgraded, and add another",
+    ),
+    "rollback": Rule(
+        _WARNING,
+        "the previous release cannot read what this one may save",
+        "make a backup, and stop the old nodes before such values are saved",
+    ),
+    "removed-type": Rule(_WARNING, "an actor class is removed", _KEEP_TYPE),
+    "renamed-type": Rule(_FAILURE, "an actor class is removed, and a similar one is new", _KEEP_TYPE),
+    "required": Rule(_FAILURE, "a field or parameter without a default is added", "give it a default"),
+    "unreadable": Rule(_FAILURE, "a type, union or enum no longer reads some stored values", _CONVERT),
+    "method": Rule(
+        _FAILURE, "a reminder's method, or its last parameter, is removed", "keep it while reminders use it"
+    ),
+    "newer": Rule(_FAILURE, "schema_version is lowered", "deploy the newer code again"),
+    "step": Rule(
+        _FAILURE,
+        "upgrade_state lacks a conversion",
+        "convert it in the step for that version, and keep the step until 'orbit-net state migrate' is done",
+    ),
     "hook": Rule(
         _ERROR, "upgrade_state is deleted while actors may need it", "keep it until 'orbit-net state migrate' is done"
     ),
     "renamed": Rule(
         _ERROR,
         "a field is removed, and one that could hold its values is added",
-        f"{_KEEP_NAME}; if they are unrelated, deploy the removal first",
+        f"if they are unrelated, deploy the removal first; otherwise {_CONVERT}",
     ),
     "renamed-proto": Rule(
         _ERROR, "a protobuf field gets another name", 'keep the stored name with the option json_name = "old"'
@@ -73,7 +98,7 @@ RULES: Final = {
     "reused": Rule(_ERROR, "the name of a removed field is used again", "give the new field another name"),
     "shifted": Rule(
         _ERROR,
-        "a position of a NamedTuple, or of a reminder's arguments, gets another field",
+        "a position of a NamedTuple, or of a method's arguments, gets another field",
         f"add fields only at the end; to rename one of a NamedTuple, {_KEEP_NAME}",
     ),
     "enum": Rule(
@@ -99,6 +124,8 @@ class Finding(NamedTuple):
         example: What happens to a stored value.
         method: The method, if it concerns only the arguments of reminders.
         field: For an added field, its old class and its name; for a removed one, its new class and its name.
+        target: For a renamed field, its new path.
+        is_alike: Whether a renamed field keeps its class and its type.
     """
 
     rule: str
@@ -106,6 +133,19 @@ class Finding(NamedTuple):
     example: str
     method: str = ""
     field: tuple[str, str] = ("", "")
+    target: str = ""
+    is_alike: bool = False
+
+    @property
+    def remedy(self) -> str:
+        """The remedy of its rule, as far as that applies to it."""
+        remedy = RULES[self.rule].remedy
+        if self.method and ("upgrade_state" in remedy or self.rule == "shifted"):
+            remedy = "keep this method as it was, and add another"
+        if self.is_alike:
+            remedy = f"if only its name changes, and not its unit or meaning, {_KEEP_NAME}; {remedy}"
+        name = self.path if self.rule.endswith("-type") else self.path.rpartition(".")[2]
+        return remedy.replace('"old"', json.dumps(name))
 
     @property
     def verdict(self) -> Verdict:
@@ -116,19 +156,17 @@ class Finding(NamedTuple):
 def compare(old: ActorShape, new: ActorShape) -> list[Finding]:
     """Return the changes that concern values which were stored as ``old`` and are read as ``new``.
 
-    A raised version turns errors into warnings, except for reminders, which ``upgrade_state`` does not see.
+    A raised version leaves errors to ``upgrade_state``, except for reminders, which that does not see.
     """
     found: list[Finding] = []
     if old["version"] > new["version"]:
         found.append(Finding("newer", "state", f"each actor that was saved with version {old['version']} fails"))
     else:
-        comparison = _Comparison(old, new)
-        found += comparison.types(old["state"], new["state"], "state")
-        found += comparison.renames()
+        found += compare_types(old, new, old["state"], new["state"], "state")
         if old["version"] < new["version"] and "hook" in new:
-            found = [one._replace(rule="unconverted") if one.verdict is _ERROR else one for one in found]
+            found = [one._replace(rule="hook", is_alike=False) if one.verdict is _ERROR else one for one in found]
         elif old["version"] < new["version"]:
-            found = [one._replace(rule="trusted") for one in found if one.verdict is _ERROR]
+            found = [one._replace(rule="trusted", is_alike=False) for one in found if one.verdict is _ERROR]
     for method, parameters in sorted(old["methods"].items()):
         if method in new["methods"]:
             comparison = _Comparison(old, new)
@@ -137,6 +175,12 @@ def compare(old: ActorShape, new: ActorShape) -> list[Finding]:
             changes = [Finding("method", f"{method}()", "a reminder that calls it fails")]
         found += [one._replace(method=method) for one in changes]
     return list(dict.fromkeys(found))
+
+
+def compare_types(old: ActorShape, new: ActorShape, before: Any, after: Any, path: str) -> list[Finding]:
+    """Return the changes between two types, whose classes are in ``old`` and ``new``."""
+    comparison = _Comparison(old, new)
+    return [*comparison.types(before, after, path), *comparison.renames()]
 
 
 def check_form(shape: ActorShape) -> None:
@@ -327,7 +371,7 @@ class _Comparison:
     def _trial(self, old: _Type, new: _Type, *, tagged: bool = False) -> list[Finding]:
         trial = _Comparison(self._old, self._new)
         trial._seen = set(self._seen)
-        return [*trial._pair(old, new, "", tagged=tagged), *trial.renames()]
+        return [one for one in (*trial._pair(old, new, "", tagged=tagged), *trial.renames()) if one.rule != "widened"]
 
     def _rival(self, old: _Type, own: _Type, other: _Type, is_first: bool, path: str) -> Iterator[Finding]:
         """Check whether another member of a union takes the untagged values that are meant for ``own``."""
@@ -364,7 +408,9 @@ class _Comparison:
             yield from self._array(old, new, path, tagged=tagged)
         elif old.kind in _OBJECTS:
             yield from self._object(old, new, path, tagged=tagged)
-        elif old.kind != new.kind and (old.kind, new.kind) not in _WIDER:
+        elif (old.kind, new.kind) in _WIDER:
+            yield _retyped(old, new, path)._replace(rule="widened")
+        elif old.kind != new.kind:
             is_json = old.kind in ("None", "bool", "int", "float", "str")
             if not (is_json and new.kind == "Any"):
                 yield _retyped(old, new, path)
@@ -511,10 +557,12 @@ class _Comparison:
                 else:
                     is_match = self._could_hold(lost, gained)
                 if is_match:
-                    example = (
-                        f"its stored values would be hidden, and {gained.owner}.{gained.name} would be the default"
+                    target = f"{gained.owner}.{gained.name}"
+                    example = f"its stored values would be hidden, and {target} would be the default"
+                    is_alike = (
+                        rule == "renamed" and lost.owner == gained.owner and lost.field["type"] == gained.field["type"]
                     )
-                    yield Finding(rule, f"{lost.owner}.{lost.name}", example)
+                    yield Finding(rule, f"{lost.owner}.{lost.name}", example, target=target, is_alike=is_alike)
                     break
 
     def _could_hold(self, lost: _Change, gained: _Change) -> bool:

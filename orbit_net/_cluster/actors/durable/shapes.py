@@ -17,14 +17,15 @@ import inspect
 import json
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
-from types import NoneType, UnionType
+from types import CodeType, NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, Union, get_args, get_origin, get_type_hints
 
 import betterproto2
 
-from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.actor_type import MethodParameters, name_of
 from orbit_net._cluster.actors.durable.classes import is_message, required_keys, stored_names, without_aliases
 from orbit_net._cluster.actors.durable.scalars import SCALARS
 from orbit_net._cluster.actors.durable.schema import state_type_of
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.codec.fields import Kind
 
 ActorShape: TypeAlias = dict[str, Any]
+Interface: TypeAlias = dict[str, Any]
+"""The parameters of all public ``methods``, their ``results`` and ``classes``, and the targets of ``reminders``."""
 
 _HOOKS: Final = ("on_activate", "on_deactivate")
 _WELL_KNOWN: Final = "google.protobuf"
@@ -52,16 +55,50 @@ def digest(value: Any) -> str:
 def shape_of(schema: ActorSchema) -> ActorShape:
     """Return the shape of a class with state."""
     describer, actor_class = _Describer(), schema.actor_class
-    state, methods = describer.type(state_type_of(actor_class)), {}
-    for name in dir(actor_class):
-        if name not in _HOOKS and inspect.iscoroutinefunction(inspect.getattr_static(actor_class, name, None)):
-            try:
-                parameters = schema.method(name).parameters
-            except ConfigurationError:  # a private method that no reminder can call
-                continue
-            methods[name] = describer.parameters(parameters.function, parameters.signature)
+    state = describer.type(state_type_of(actor_class))
+    methods = {name: describer.parameters(one.function, one.signature) for name, one in _methods(schema).items()}
     shape = {"version": schema.version, "state": state, "methods": methods, "classes": describer.classes}
     return shape if schema.has_hook or schema.version == 1 else shape | {"hook": False}
+
+
+def _methods(schema: ActorSchema) -> dict[str, MethodParameters]:
+    found = {}
+    for name in dir(schema.actor_class):
+        if name not in _HOOKS and inspect.iscoroutinefunction(inspect.getattr_static(schema.actor_class, name, None)):
+            with suppress(ConfigurationError):  # a private method that no reminder can call
+                found[name] = schema.method(name).parameters
+    return found
+
+
+def interface_of(schema: ActorSchema) -> Interface:
+    """Return the interface of a class. A method counts as a reminder's if one that uses ``set_reminder`` names it."""
+    describer, methods, reminders = _Describer(), _methods(schema), set[str]()
+    for base in schema.actor_class.__mro__:
+        for name, one in vars(base).items():
+            code = getattr(inspect.unwrap(one), "__code__", None) if inspect.isfunction(one) else None
+            if code is not None and name != "set_reminder" and "set_reminder" in (names := _names_in(code)):
+                reminders |= methods.keys() & names or methods.keys()
+    public = {name: one for name, one in methods.items() if not name.startswith("_")}
+    return {
+        "methods": {
+            name: describer.parameters(one.function, one.signature, named=True) for name, one in public.items()
+        },
+        "results": {
+            name: describer.type(get_type_hints(one.function).get("return", Any)) for name, one in public.items()
+        },
+        "classes": describer.classes,
+        "reminders": sorted(reminders),
+    }
+
+
+def _names_in(code: CodeType) -> set[str]:
+    return set(code.co_names).union(*(_names_in(one) for one in code.co_consts if isinstance(one, CodeType)))
+
+
+def field_names(shape: ActorShape) -> set[str]:
+    """Return the stored names of the fields of the state itself."""
+    state = shape["state"]
+    return set(shape["classes"][state["class"]]["fields"] if isinstance(state, dict) else ())
 
 
 def state_part(shape: ActorShape) -> Any:
@@ -115,18 +152,20 @@ class _Describer:
             return {"list" if issubclass(origin, Sequence) else "set": self.type(arguments[0] if arguments else Any)}
         raise ConfigurationError(f"cannot describe the stored form of the type {annotation!r}")
 
-    def parameters(self, function: Callable[..., Any], signature: inspect.Signature) -> dict[str, Any]:
-        """Describe the parameters that a reminder can pass, which are the positional ones."""
+    def parameters(
+        self, function: Callable[..., Any], signature: inspect.Signature, *, named: bool = False
+    ) -> dict[str, Any]:
+        """Describe the parameters that a reminder can pass, which are the positional ones, or with ``named`` all."""
         hints = get_type_hints(function)
         return {
             one.name: _field(
                 self.type(hints.get(one.name, Any)),
-                position=position,
-                required=one.default is one.empty and one.kind is not one.VAR_POSITIONAL,
-                repeated=one.kind is one.VAR_POSITIONAL,
+                position=position if one.kind < one.KEYWORD_ONLY else None,
+                required=one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD),
+                repeated=one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD),
             )
             for position, one in enumerate(list(signature.parameters.values())[1:])
-            if one.kind not in (one.KEYWORD_ONLY, one.VAR_KEYWORD)
+            if named or one.kind < one.KEYWORD_ONLY
         }
 
     def _class(self, identity: Any, name: str, describe: Callable[[Any], dict[str, Any]]) -> Any:

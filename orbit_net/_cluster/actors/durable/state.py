@@ -148,6 +148,10 @@ class StateCodec:
         is_constant = all(stored == self._rewritten(data) for _ in range(samples))
         return stored._replace(defaults=Defaults.CONSTANT if is_constant else Defaults.GENERATED)
 
+    def known(self, data: Any) -> Any:
+        """Return the JSON value of a record with all defaults, and without the fields that the class lacks."""
+        return read_own_json(self._write_new(visiting(UnknownFields(), within, "state", self._decode, data)).text)
+
     def _rewritten(self, data: Any) -> StoredState:
         unknown = UnknownFields()
         state = visiting(unknown, within, "state", self._decode, data)

@@ -130,6 +130,7 @@ class Storage:
 
     def _write(self, snapshot: Snapshot, document: Document | None) -> Write:
         """Return the write that replaces ``snapshot`` with ``document``; without one, the check that it is current."""
+        self._host.shapes.written.add(self._reference.addressable_type)
         # Without leases there are no tokens. Keeping the stored one lets a record move between kinds of cluster.
         fence = snapshot.fence if self._claim is None else self._claim.fence
         data, due = (None, None) if document is None else (document.text(self._schema.version).encode(), document.due)

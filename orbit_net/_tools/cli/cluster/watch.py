@@ -91,7 +91,7 @@ class ClusterWatch:
 
     async def _ask_once(self, target: str, stub: OperatorServiceStub) -> None:
         try:
-            report = await stub.get_report(GetReportRequest(), timeout=self._patience)
+            report = await stub.get_report(GetReportRequest(refresh=True), timeout=self._patience)
         except RpcError as error:
             reason = _STATUSES.get(error.status) or error.message or error.status.name
             self.census.miss(target, with_tls_hint(reason), anyio.current_time())

@@ -147,7 +147,7 @@ class CheckSchemaRequest(_pb.Message, name="orbit.node.CheckSchemaRequest", pool
     """The actor type."""
 
     json: "str" = _pb.declare(2, "string")
-    """The schema, like `current` in a schema file."""
+    """The schema, like `current` in a schema file. If empty, the response has only `deployed`."""
 
 
 @_pb.dataclass
@@ -159,6 +159,9 @@ class CheckSchemaResponse(_pb.Message, name="orbit.node.CheckSchemaResponse", po
 
     warnings: "list[str]" = _pb.declare(2, "string", repeated=True)
     """Its warnings."""
+
+    deployed: "str" = _pb.declare(3, "string")
+    """For a request without a schema: what `orbit-net state check` needs to know of the type. Its form is not public."""
 
 
 @_pb.dataclass
@@ -205,6 +208,9 @@ class GetHomesResponse(_pb.Message, name="orbit.node.GetHomesResponse", pool=def
 @_pb.dataclass
 class GetReportRequest(_pb.Message, name="orbit.node.GetReportRequest", pool=default_message_pool):
     """Asks how a node is."""
+
+    refresh: "bool" = _pb.declare(1, "bool")
+    """Whether the node first reads the stored schemas, so that its warnings about them are current."""
 
 
 @_pb.dataclass

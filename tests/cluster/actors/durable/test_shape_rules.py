@@ -1,4 +1,4 @@
-"""The comparison of two shapes, and its table in the guide."""
+"""The comparison of two shapes, and its table in the reference."""
 
 import re
 from dataclasses import dataclass, field, make_dataclass
@@ -20,7 +20,7 @@ from orbit_net.actors import Actor, stored_as
 from support import stored_actors
 from support.everything.everything.v1 import Everything
 
-GUIDE = Path(__file__).parents[4] / "docs" / "cluster" / "changing-actors.md"
+REFERENCE = Path(__file__).parents[4] / "docs" / "reference" / "schema-rules.md"
 
 
 def actor_shape(state, **members):
@@ -68,8 +68,8 @@ def proto_enum(names):
 
 CHARGE, REFUND, OPTIONAL = data("Charge", amount=int), data("Refund", amount=int), {"optional": True}
 CASES = [
-    (int, float, ""),
-    (int, Decimal, ""),
+    (int, float, "widened"),
+    (int, Decimal, "widened"),
     (int, int | str, ""),
     (int, Any, ""),
     (float, int, "unreadable"),
@@ -151,9 +151,9 @@ def test_change_of_a_type_matches_its_rules(old, new, expected):
     assert rules(old, new) == expected.split()
 
 
-def test_guide_shows_exactly_the_rules():
-    section = GUIDE.read_text("utf-8").partition("\n## The rules\n")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| (.+?) \| (starts|warns|stops) \|", section.replace("`", ""), re.MULTILINE)
+def test_reference_shows_exactly_the_rules():
+    section = REFERENCE.read_text("utf-8").partition("\n## The rules\n")[2].partition("\n## ")[0]
+    rows = re.findall(r"^\| (.+?) \| (starts|warns|fails|stops) \|", section.replace("`", ""), re.MULTILINE)
     assert rows == [(rule.change, rule.verdict.value) for rule in RULES.values()]
 
 
@@ -195,7 +195,7 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     async def renamed(self, total: int, fee: int, note: str = "") -> None: ...
 
     assert rules(shape(str), shape(bytes, schema_version=2, upgrade_state=classmethod(max))) == ["trusted"]
-    assert rules(shape(str), shape(bytes, schema_version=2)) == ["unconverted"]
+    assert rules(shape(str), shape(bytes, schema_version=2)) == ["hook"]
     assert rules(shape(str, schema_version=2), shape(bytes)) == ["newer"]
     assert rules(shape(str, _pay=old), shape(str, _pay=swapped, schema_version=2)) == ["shifted"]
     assert rules(shape(str, _pay=old), shape(str, _pay=renamed)) == ["parameter"]
@@ -206,14 +206,16 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     ("deployments", "expected"),
     [
         ("ab ac", "removed renamed"),
-        ("ab a ac", "removed"),
+        ("ab a ac", ""),
         ("ab abc ac", "removed replaced"),
-        ("ab abc ac acd", "removed"),
+        ("ab abc ac acd", ""),
+        ("a ab a ac", ""),
+        ("a ab a", ""),
         ("ab a ab", "restored"),
         ("ab a abc", "reused"),
         ("ab a ab ac", "removed renamed"),
         ("a ab a abc", ""),
-        ("ab abc ac ab", "removed restored"),
+        ("ab abc ac ab", "restored"),
     ],
 )
 def test_renames_and_reused_names_are_told_from_separate_changes_by_their_order(deployments, expected):

@@ -1,0 +1,162 @@
+"""The verdict of ``state check``: whether a deployment, the earlier callers and a rollback work. No I/O."""
+
+from __future__ import annotations
+
+from copy import copy
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._cluster.actors.durable.conversion import Mismatch
+from orbit_net._cluster.actors.durable.interfaces import broken_calls
+from orbit_net._cluster.actors.durable.shape_guard import Review, gap_text, how_to_accept
+from orbit_net._cluster.actors.durable.shape_history import History, errors_in, text_of
+from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare
+from orbit_net._cluster.actors.durable.shapes import digest, field_names, interface_of, shape_of
+from orbit_net._cluster.actors.durable.upgrade_steps import expected_gaps, hook_failures, hook_warnings, review_steps
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
+    from orbit_net._cluster.actors.durable.shapes import ActorShape, Interface
+
+_MAX_SHOWN: Final = 3
+
+
+@dataclass(slots=True)
+class Deployed:
+    """The facts about one type, from a cluster or a schema file.
+
+    Attributes:
+        history: Its shapes.
+        interface: The methods of the previous release, if known.
+        reminders: The methods that have reminders, if known.
+        states: The version and the JSON of some actors by their IDs. None for a file.
+        is_complete: Whether those are all its actors.
+    """
+
+    history: History = field(default_factory=History)
+    interface: Interface | None = None
+    reminders: Collection[str] | None = None
+    states: dict[str, tuple[int, Any]] | None = None
+    is_complete: bool = False
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the type certainly has no actors."""
+        return not self.history.entries if self.states is None else self.is_complete and not self.states
+
+
+class Check:
+    """The errors and warnings by type, and the histories after the deployment. ``option`` ends ``state accept``."""
+
+    def __init__(self, schemas: Mapping[str, ActorSchema], deployed: Mapping[str, Deployed], option: str) -> None:
+        self._option = option
+        self.errors: dict[str, list[str]] = {name: [] for name in sorted({*schemas, *deployed})}
+        self.warnings: dict[str, list[str]] = {name: [] for name in self.errors}
+        self.histories: dict[str, History] = {}
+        shapes = {name: shape_of(one) for name, one in schemas.items() if one.stateful}
+        new = {name: one for name, one in shapes.items() if deployed.get(name, Deployed()).is_empty}
+        for name in self.errors:
+            old = deployed.get(name, Deployed())
+            if name in shapes:
+                self._state(name, schemas[name], shapes[name], old)
+            elif not old.is_empty:
+                self._left_behind(name, old, new)
+            if (interface := old.interface or old.history.previous) and (name in schemas or old.is_empty):
+                current = interface_of(schemas[name]) if name in schemas else {"methods": {}}
+                self._warn(name, broken_calls(interface, current))
+
+    def at_fault(self, *, strict: bool) -> list[str]:
+        """Return the types that have errors, or with ``strict`` also warnings."""
+        return [name for name, errors in self.errors.items() if errors or (strict and self.warnings[name])]
+
+    def _warn(self, name: str, findings: Collection[Finding]) -> None:
+        self.warnings[name] += [text_of(name, one) for one in findings]
+
+    def _fail(self, name: str, history: History, findings: Collection[Finding]) -> None:
+        """Report findings that rest on an assumption about the stored actors, unless an operator has denied that."""
+        code = digest(sorted(one[:3] for one in findings))
+        if findings and code not in history.approved:
+            self.errors[name] += [text_of(name, one) for one in findings]
+            self.errors[name].append(f"If no actor is affected, run: {how_to_accept(name, code, self._option)}")
+
+    def _left_behind(self, name: str, old: Deployed, new: Mapping[str, ActorShape]) -> None:
+        history, states = old.history, [state for _, state in (old.states or {}).values() if isinstance(state, dict)]
+        members = _members(history.previous) if history.previous else set[str]().union(*states)
+        if alike := [other for other, shape in new.items() if members & _members(shape)]:
+            example = f"its actors would be left behind, and those of {' and '.join(alike)} would start empty"
+            self._fail(name, history, [Finding("renamed-type", name, example)])
+        else:
+            self._warn(name, [Finding("removed-type", name, "it is not among the classes with state")])
+
+    def _state(self, name: str, schema: ActorSchema, shape: ActorShape, old: Deployed) -> None:
+        previous, found = (
+            old.history.previous,
+            Review(None, old.history, [] if old.is_empty else old.history.findings(shape)),
+        )
+        if old.states is not None:
+            found = found.for_reminders(shape, old.reminders)
+        found = found.after_approval(shape)
+        history, gaps = review_steps(found.history, schema, shape)
+        self.histories[name] = history
+        self.errors[name] += found.errors(name, self._option, old.reminders)
+        findings = [
+            one for one in found.findings if not one.method or old.reminders is None or one.method in old.reminders
+        ]
+        failures = [one for one in findings if one.verdict is Verdict.FAILURE]
+        failures += [one for one in hook_failures(history, schema, shape) if not history.has_accepted(one)]
+        # The others have failed before this deployment, or stem from a release that was rolled back.
+        earlier = history.findings(previous) if previous else []
+        caused = [one for one in failures if one not in earlier]
+        if old.reminders is None:
+            self._warn(name, [one for one in caused if one.method.startswith("_")])
+            caused = [one for one in caused if not one.method]
+        reader = copy(schema)
+        reader.gaps = [(one, gap_text(name, one, self._option)) for one in gaps]
+        unreadable = _unreadable(reader, old.states or {})
+        self.errors[name] += unreadable
+        expected = [] if errors_in(findings) else expected_gaps(history, schema, gaps)
+        if old.is_complete:  # the records have decided, but the running release may save others
+            running = replace(history, entries=tuple(one for one in history.entries if one.shape == previous))
+            possible = running.findings(shape) + hook_failures(running, schema, shape)
+            if unreadable:
+                self.errors[name] += [text_of(name, one) for one in caused if not one.method]
+            else:
+                self._warn(name, [one for one in possible if one in caused and not one.method])
+                self._warn(name, [one.finding for one in expected_gaps(running, schema, expected)])
+            self._fail(name, history, [one for one in caused if one.method])
+        else:
+            self._fail(name, history, caused)
+            self.histories[name] = history.accepting_failures(caused)
+            self.errors[name] += [gap_text(name, one, self._option) for one in expected]
+        self._warn(name, [one for one in findings if one.verdict is Verdict.WARNING and one not in earlier])
+        self._warn(name, hook_warnings(History() if self.errors[name] else history, schema))
+        if previous is not None and not self.errors[name]:
+            self._warn(name, _rollback(previous, shape, interface_of(schema)["reminders"]))
+
+
+def _members(shape: ActorShape) -> set[str]:
+    """Return the names of a type's methods and of the fields of its state."""
+    return {*shape["methods"], *field_names(shape)}
+
+
+def _unreadable(schema: ActorSchema, states: Mapping[str, tuple[int, Any]]) -> list[str]:
+    found = []
+    for actor, (version, state) in states.items():
+        try:
+            if state is not None:
+                schema.state.known(schema.upgraded_json(state, version))
+        except Exception as error:  # noqa: BLE001 - the hook may raise anything
+            cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {error!r}"
+            found.append(f"{actor} could not be read: {cause}")
+    more = len(found) - _MAX_SHOWN
+    return found[:_MAX_SHOWN] + [f"{more} more actors could not be read"] * (more > 0)
+
+
+def _rollback(previous: ActorShape, shape: ActorShape, reminders: Collection[str]) -> list[Finding]:
+    return [
+        Finding("rollback", one.path, one.example)
+        for one in compare(shape, previous)
+        if one.verdict in (Verdict.ERROR, Verdict.FAILURE) and not one.target and one.method in ("", *reminders)
+    ]

@@ -1,0 +1,284 @@
+"""Finds the conversions that a class's ``upgrade_state`` lacks. No I/O.
+
+A *step* converts a state of one version to the next. Types do not show whether one is needed: cents and euros may both
+be integers. A record does not show whether one has run: zero cents are zero euros. So each step is tried on a sample,
+and the history keeps what it has converted. A later class must convert that too, and also each value whose type or
+name has changed with the version. Otherwise it has a *gap*, which no record may pass.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._cluster.actors.durable.conversion import Mismatch
+from orbit_net._cluster.actors.durable.samples import differences, leaves_of, sample_of
+from orbit_net._cluster.actors.durable.shape_history import MAX_SHAPES, RESTORED, Step
+from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare_types
+from orbit_net._cluster.actors.durable.shapes import digest, field_names
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from orbit_net._cluster.actors.durable.samples import Leaves
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
+    from orbit_net._cluster.actors.durable.shape_history import History
+    from orbit_net._cluster.actors.durable.shapes import ActorShape
+
+_WHOLE: Final = "state"
+"""The path for a step whose effect is unknown."""
+
+
+class Gap(NamedTuple):
+    """The values of a version that are not converted.
+
+    Attributes:
+        version: The version whose step is at fault.
+        paths: The values.
+        changes: Their changes, if each record must show whether it is affected.
+        fields: If a whole step is missing, the fields of the state. The other steps must not move a value elsewhere.
+    """
+
+    version: int
+    paths: tuple[str, ...]
+    changes: tuple[Finding, ...] = ()
+    fields: Collection[str] = ()
+
+    @property
+    def code(self) -> str:
+        """The code with which an operator declares that they need no conversion."""
+        return digest(self[:2])
+
+    @property
+    def finding(self) -> Finding:
+        """The gap as a finding."""
+        cause = self.changes[0].example if self.changes else "an earlier release converted it"
+        return Finding("step", ", ".join(self.paths[:5]), f"it is left as in version {self.version}, and {cause}")
+
+    def affects(self, before: Leaves, after: Leaves) -> bool:
+        """Return whether a record is unconverted, given its values at this version and after the last step."""
+        if self.fields and _fields(after) - _fields(before) - set(self.fields):
+            return True
+        return not self.changes or any(_is_left(one, before, after) for one in self.changes)
+
+
+def _fields(state: Leaves) -> set[str]:
+    return {name for path in state for name in path.split(".")[1:2]}
+
+
+def _names(path: str) -> list[str]:
+    return re.sub(r"\[\w*\]", "", path).split(".")
+
+
+def _has(paths: Iterable[str], names: Collection[str]) -> bool:
+    return any(set(names) <= set(path.split(".")) for path in paths)
+
+
+def _is_left(change: Finding, before: Leaves, after: Leaves) -> bool:
+    """Return whether a state has the value that a change concerns, and the hook has neither changed nor copied it."""
+    changed, names = differences(before, after), _names(change.path)
+    while len(names) > 2 and not _has(before, names):  # the fields of a tuple have no names in JSON
+        names.pop()
+    is_copied = change.target and _has(changed, _names(change.target))
+    values = (value for path in before if _has([path], names) for _, value in before[path])
+    return any(one is not None for one in values) and not _has(changed, names) and not is_copied
+
+
+def _tried(schema: ActorSchema, sample: Any, versions: Iterable[int]) -> Any:
+    """Return a sample after some steps, or the error of one."""
+    data = deepcopy(sample)
+    try:
+        for version in versions if schema.has_hook else ():
+            data = schema.upgrade_step(data, version)
+    except Exception as error:  # noqa: BLE001 - the hook may raise anything
+        return error
+    return data
+
+
+def _read(schema: ActorSchema, sample: Any, version: int) -> Leaves | Exception:
+    """Return the values that the class gets from a sample of a version, or the error."""
+    data = _tried(schema, sample, range(version, schema.version))
+    try:
+        return data if isinstance(data, Exception) else leaves_of(schema.state.known(data))
+    except Exception as error:  # noqa: BLE001 - so may a constructor
+        return error
+
+
+def _has_step(schema: ActorSchema, version: int, sample: Any = None) -> bool:
+    """Return whether the hook uses the data of a version. Any use of the ellipsis as a state fails."""
+    return any(_tried(schema, one, [version]) != one for one in (..., sample) if one is not None)
+
+
+def _changed(schema: ActorSchema, version: int, sample: Any) -> set[str]:
+    """Return the paths that a step changes in a sample."""
+    if not _has_step(schema, version, sample):
+        return set()
+    if sample is None or isinstance(after := _tried(schema, sample, [version]), Exception):
+        return {_WHOLE}
+    return differences(leaves_of(sample), leaves_of(after)) or {_WHOLE}
+
+
+def _needed(schema: ActorSchema, version: int, sample: Any, changed: set[str]) -> set[str]:
+    """Return those changes of a step that the class notices, unlike filling in a default."""
+    if changed <= {_WHOLE}:
+        return changed
+    converted, skipped = _read(schema, sample, version), _read(schema, sample, version + 1)
+    if isinstance(converted, Exception) or isinstance(skipped, Exception):
+        return changed
+    noticed = differences(converted, skipped)
+    return noticed and (changed & noticed or changed)
+
+
+def _changes(old: ActorShape, new: ActorShape) -> list[Finding]:
+    return compare_types(old, new, old["state"], new["state"], "state")
+
+
+def _suspects(history: History, version: int, shape: ActorShape) -> list[Finding]:
+    """Return the changes since a version after which its values are readable, but may mean something else."""
+    found = []
+    for entry in history.entries:
+        changes = _changes(entry.shape, shape) if entry.shape["version"] == version else []
+        may_be_replaced = any(one.rule == "added" for one in changes)
+        found += [one for one in changes if one.verdict is Verdict.ERROR]
+        found += [one for one in changes if one.rule == "widened" or (one.rule == "removed" and may_be_replaced)]
+    return found
+
+
+def _was_converted(history: History, version: int, old: ActorShape | None, shape: ActorShape) -> bool:
+    """Return whether a release under 0.4.0, which records no steps, has evidently needed one for a version."""
+    hooked = [one.shape for one in history.entries if one.shape["version"] > 1 and "hook" not in one.shape]
+    first, previous = min(hooked, key=lambda one: one["version"], default=None), history.previous or shape
+    if first is None or first["version"] != version + 1:
+        return False
+    rules = {one.rule for one in _changes(old or first, first)}
+    is_retyped = bool(rules - {"added", "removed"})  # otherwise the hook may only have filled in defaults
+    if "hook" in shape:
+        return "hook" not in previous or is_retyped or not rules
+    return shape["version"] > version + 1 and (is_retyped or (not rules and shape["version"] > previous["version"]))
+
+
+def _first_step(history: History, version: int, shape: ActorShape) -> Step:
+    """Return what the shapes show of a step that is not recorded, or was rolled back."""
+    shapes = [one.shape for one in history.entries]
+    own = [one for one in (*shapes, history.previous) if one is not None and one["version"] == version]
+    sample = sample_of(own[-1]) if own else None
+    if version in history.steps:
+        converts = history.steps[version].converts
+    else:
+        converts = (_WHOLE,) * _was_converted(history, version, own[-1] if own else None, shape)
+    if not own or (history.previous or shape)["version"] > version:  # 0.4.0 has run and trusted these changes
+        return Step(sample, converts)
+    # A wider number or a removed field needs no hook, unless a release that had one may be missing from the history.
+    may_lack_release = shape["version"] > version + 1 or "hook" not in shape or RESTORED in history.approved
+    latest, settled = _changes(own[-1], shape), _suspects(history, version, own[-1])
+    suspects = {
+        one.path
+        for one in _suspects(history, version, shape)
+        if one.verdict is Verdict.ERROR or may_lack_release
+        if one in latest or (one.verdict is Verdict.ERROR and not one.target and one not in settled)
+    }
+    return Step(sample, converts, tuple(sorted(suspects)))
+
+
+def _has_steps(history: History, schema: ActorSchema, version: int, sample: Any) -> bool:
+    """Return whether the hook has all steps from a version to the next one that was deployed."""
+    later = [one.shape["version"] for one in history.entries if one.shape["version"] > version]
+    return all(_has_step(schema, one, sample) for one in range(version, min([schema.version, *later])))
+
+
+def _gap(history: History, schema: ActorSchema, shape: ActorShape, version: int, step: Step) -> Gap | None:
+    changed = _changed(schema, version, step.sample)
+    lost = set(step.converts) - changed
+    if changed and (step.sample is None or isinstance(_tried(schema, step.sample, [version]), Exception)):
+        lost = set()
+    elif changed and (_WHOLE in lost or lost != set(step.converts)):  # the step stays, perhaps for fewer fields
+        lost &= leaves_of(sample_of(shape)).keys()
+    if lost:
+        return Gap(version, tuple(sorted(lost)))
+    is_trusted = _has_steps(history, schema, version, step.sample)
+    changes = [
+        one
+        for one in _suspects(history, version, shape)
+        if one.path in step.suspects and (one.target or not is_trusted)
+    ]
+    fields = () if is_trusted else field_names(shape)
+    return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes), fields) if changes else None
+
+
+def review_steps(history: History, schema: ActorSchema, shape: ActorShape) -> tuple[History, list[Gap]]:
+    """Return the history with the steps of a class, and the gaps that no operator has accepted."""
+    steps, gaps, approved = dict(history.steps), [], history.approved
+    recent = range(max(1, schema.version - MAX_SHAPES), schema.version)
+    for version in sorted({*steps, *recent, *(one.shape["version"] for one in history.entries)}):
+        if version >= schema.version:
+            continue
+        is_known = version in steps and (history.previous or shape)["version"] > version
+        step = steps[version] if is_known else _first_step(history, version, shape)
+        if step.sample is None and (earlier := steps.get(version - 1, Step()).sample) is not None and not is_known:
+            with suppress(TypeError, ValueError):  # a skipped version has no shape, but the step before it has a result
+                step = step._replace(sample=read_json(write_json(_tried(schema, earlier, [version - 1]))))
+        if (gap := _gap(history, schema, shape, version, step)) is not None and (
+            gap.code in approved or history.accepts_no_hook(version, shape)
+        ):
+            approved = tuple(one for one in approved if one != gap.code)
+            step, gap = Step(step.sample), None
+        if gap is not None:
+            gaps.append(gap)
+        # A step that a release has done without stays optional: the hook of a later version may ignore its argument.
+        is_optional = is_known and not (step.converts or step.suspects) and schema.version > version + 1
+        if (gap is None or gap.changes) and not is_optional:
+            needed = _needed(schema, version, step.sample, _changed(schema, version, step.sample))
+            if needed != {_WHOLE} or not step.converts:
+                step = step._replace(converts=tuple(sorted(needed)))
+        steps[version] = step
+    return replace(history, steps=steps, approved=approved), gaps
+
+
+def expected_gaps(history: History, schema: ActorSchema, gaps: Iterable[Gap]) -> list[Gap]:
+    """Return the gaps that an actor may still have to pass, and that their sample does not pass."""
+    found = []
+    for gap in gaps:
+        if any(one["version"] <= gap.version for one in history.stored):
+            sample = history.steps[gap.version].sample
+            after = _tried(schema, sample, range(gap.version, schema.version))
+            if not _has_step(schema, gap.version, sample) and isinstance(after, Exception):
+                after = sample
+            if gap.affects(leaves_of(sample), leaves_of(after)):
+                found.append(gap)
+    return found
+
+
+def hook_failures(history: History, schema: ActorSchema, shape: ActorShape) -> list[Finding]:
+    """Return why the hook cannot make the state of an earlier version readable, as far as samples show that."""
+    found = []
+    for old in history.stored if schema.has_hook else ():
+        if (version := old["version"]) < schema.version:
+            sample = sample_of(old)
+            error, result = _tried(schema, sample, [version]), _read(schema, sample, version)
+            is_refused = isinstance(error, Exception) and repr(error) == repr(_tried(schema, ..., [version]))
+            if is_refused or isinstance(error, Mismatch):
+                found.append(Finding("step", "state", f"version {version} fails with {error!r}"))
+            after = _tried(schema, sample, range(version, schema.version))
+            for one in _changes(old, shape):
+                if one.verdict is Verdict.FAILURE and not isinstance(after, Exception):
+                    is_shown = isinstance(result, Mismatch) and _names(result.path)[:2] == _names(one.path)[:2]
+                    is_trusted = _has_steps(history, schema, version, sample) and not is_shown
+                    if not is_trusted and _is_left(one, leaves_of(sample), leaves_of(after)):
+                        found.append(one)
+    return list(dict.fromkeys(found))
+
+
+def hook_warnings(history: History, schema: ActorSchema) -> list[Finding]:
+    """Return a finding for a step that can never run, and for a new version without a step."""
+    found, version = [], schema.version
+    if schema.has_hook and (version == 1 or (_has_step(schema, version) and not _has_step(schema, version + 1))):
+        found.append(Finding("unused", "state", f"it is called only for versions below {version}"))
+    if (previous := history.previous) is not None:
+        for one in range(previous["version"], version)[:MAX_SHAPES]:
+            if not _has_step(schema, one, sample_of(previous)):
+                return [*found, Finding("unconverted", "state", f"the values of version {one} are read as they are")]
+    return found

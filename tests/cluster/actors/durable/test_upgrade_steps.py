@@ -1,0 +1,179 @@
+"""A record of an older version is read only if it is converted, or needs no conversion."""
+
+import json
+import re
+from dataclasses import make_dataclass
+from decimal import Decimal
+
+import pytest
+
+from orbit_net._cluster.actors.durable.shape_guard import approve
+from orbit_net._cluster.state.memory import MemoryStore
+from orbit_net._cluster.state.store import Write
+from orbit_net.errors import InvocationFailed
+from support.purses import CENTS, EUROS, balance, check, migrate, purse, put, to_euros
+from support.scripted_actors import run
+
+pytestmark = pytest.mark.anyio
+
+
+def double(data):
+    data["balance"] *= 2
+
+
+def double_some(data):
+    data["balance"] *= 1 + (data["balance"] == 1250)
+
+
+def rename(data):
+    data["total"] = data.pop("balance")
+
+
+def rename_again(data):
+    data["net"] = data.pop("total")
+
+
+def note(data):
+    data["note"] = "old"
+
+
+def both(data):
+    double(data)
+    note(data)
+
+
+def noted(version, steps=None):
+    return purse(version, steps, balance=int, note=str)
+
+
+@pytest.fixture
+def store():
+    return MemoryStore()
+
+
+@pytest.fixture
+def deploy(actor_cluster, store):
+    async def deploy(*releases):
+        cluster = await actor_cluster(CENTS, store=store)
+        await put(cluster, CENTS, balance=1250)
+        for kind in releases:
+            await cluster.restart(kind)
+        return cluster
+
+    return deploy
+
+
+def overwrite(store, name, data):
+    store.apply([Write(name, store.records[name].version, 0, data)])
+
+
+GAPS = {
+    "deleted hook": ([EUROS], purse(2, balance=Decimal), EUROS, 12.5),
+    "deleted after a rollback": ([EUROS, CENTS], purse(2, balance=Decimal), EUROS, 12.5),
+    "same type": ([noted(2, {1: double})], noted(2), noted(2, {1: double}), 2500),
+    "conditional step": ([noted(2, {1: double_some})], noted(2), noted(2, {1: double_some}), 2500),
+    "part of a step": ([noted(2, {1: both})], noted(2, {1: note}), noted(2, {1: both}), 2500),
+    "first step": ([noted(2, {1: double})], noted(3, {2: double}), noted(3, {1: double, 2: double}), 5000),
+    "second step": ([noted(3, {1: note, 2: double})], noted(3, {1: note}), noted(3, {1: note, 2: double}), 2500),
+    "skipped release": (
+        [],
+        purse(3, {2: note}, balance=Decimal),
+        purse(3, {1: to_euros, 2: note}, balance=Decimal),
+        12.5,
+    ),
+    "second rename": ([], purse(3, {1: rename}, net=int), purse(3, {1: rename, 2: rename_again}, net=int), 1250),
+    "off by one": ([], purse(2, {2: to_euros}, balance=Decimal), EUROS, 12.5),
+    "skipped rename": ([], purse(2, total=int), purse(2, {1: rename}, total=int), 1250),
+    "forgotten rename": ([], purse(2, {1: note}, total=int), purse(2, {1: rename}, total=int), 1250),
+}
+
+
+@pytest.mark.parametrize(("earlier", "faulty", "right", "expected"), GAPS.values(), ids=GAPS)
+async def test_unconverted_record_fails_until_its_step_is_back(deploy, store, earlier, faulty, right, expected):
+    cluster = await deploy(*earlier)
+    record = store.records["Box"]
+    for reads_actors in (False, True):
+        assert (await check(store, CENTS, faulty, reads_actors=reads_actors))[0]
+    await cluster.restart(faulty)
+    assert await migrate(cluster, store)
+    with pytest.raises(InvocationFailed, match=r"upgrade_state .* version [12]"):
+        await put(cluster, faulty)
+    assert store.records["Box"] == record
+    assert not (await check(store, faulty, right, reads_actors=False))[0]
+    await cluster.restart(right)
+    assert expected in await run(cluster.actor(right), lambda self: vars(self.state).values())
+
+
+@pytest.mark.parametrize(
+    "releases",
+    [
+        [noted(2)],
+        [noted(2), noted(3, {1: note, 2: note}), noted(2)],
+        [noted(2), noted(3, {2: note})],
+        [purse(2, balance=Decimal), purse(3, {2: note}, balance=Decimal)],
+        [purse(balance=Decimal), purse(3, balance=Decimal)],
+        [noted(2, {1: lambda data: data.setdefault("note")}), noted(2)],
+        [noted(2, {1: double}), CENTS, noted(2, {1: note})],
+        [noted(1), CENTS, purse(balance=int, email=str), purse(2, balance=int, email=str)],
+    ],
+)
+async def test_record_that_needs_no_conversion_is_read(deploy, releases):
+    assert await balance(await deploy(*releases), releases[-1]) == 1250
+
+
+async def test_step_for_a_nested_field_is_missed_although_another_changes_its_neighbour(actor_cluster):
+    def release(version, **steps):
+        each = {int(name[1]): lambda data, step=step: [*map(step, data["lines"])] for name, step in steps.items()}
+        return purse(version, each, lines=list[line])
+
+    line = make_dataclass("Line", [("balance", int), ("note", str)])
+    cluster = await actor_cluster(first := release(1))
+    await put(cluster, first, lines=[line(1, "")])
+    await cluster.restart(release(2, v1=double))
+    await cluster.restart(last := release(3, v1=note, v2=note))
+    with pytest.raises(InvocationFailed, match=r"state\.lines\.balance"):
+        await put(cluster, last)
+
+
+async def test_record_that_returns_after_a_migration_fails_until_it_is_accepted(deploy, store):
+    cluster, bare = await deploy(EUROS), purse(2, balance=Decimal)
+    old = store.records["Box"].data
+    await migrate(cluster, store)
+    assert await check(store, EUROS, bare, reads_actors=False) == ("", "")
+    overwrite(store, "Box", old)
+    await cluster.restart(bare)
+    with pytest.raises(InvocationFailed) as raised:
+        await balance(cluster, bare)
+    await approve(store, "Box", re.search(r"accept Box/(\w+)", str(raised.value))[1])
+    for _ in range(2):
+        await cluster.restart()
+        assert await balance(cluster, bare) == 1250
+
+
+async def test_accepted_deletion_of_a_hook_needs_no_second_acceptance(deploy, store):
+    cluster, bare = await deploy(old := purse(2, {1: rename}, total=int)), purse(2, total=int)
+    await approve(store, "Box", re.search(r"accept Box/(\w+)", (await check(store, old, bare))[0])[1])
+    assert not (await check(store, old, bare))[0]
+    await cluster.restart(bare)
+    assert await run(cluster.actor(bare), lambda self: self.state.total) is None
+
+
+@pytest.mark.parametrize(
+    ("earlier", "last", "fails"),
+    [
+        ([purse(3, balance=Decimal)], [], False),
+        ([purse(2, {1: note}, total=int)], [], False),
+        ([noted(2, {9: note})], [], False),
+        ([noted(2, {1: lambda data: data.setdefault("note")}), noted(2)], [], False),
+        ([EUROS], [purse(2, balance=Decimal)], True),
+        ([EUROS, purse(2, balance=Decimal)], [], True),
+        ([EUROS], [purse(3, {2: note}, balance=Decimal)], True),
+    ],
+)
+async def test_history_of_0_4_0_is_trusted_unless_a_conversion_is_deleted(deploy, store, earlier, last, fails):
+    cluster = await deploy(*earlier)
+    history = json.loads(store.records["#schema/Box"].data)
+    del history["steps"]
+    overwrite(store, "#schema/Box", json.dumps(history).encode())
+    await cluster.restart(*last)
+    assert bool(await migrate(cluster, store)) == fails

@@ -1,0 +1,77 @@
+"""Releases of one actor type, and the commands ``state check`` and ``migrate`` for a store in memory."""
+
+import json
+from dataclasses import make_dataclass
+from decimal import Decimal
+
+from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.durable.deployment import Check, Deployed
+from orbit_net._cluster.actors.durable.migration import migrate_page, retire
+from orbit_net._cluster.actors.durable.repair import Repair, apply
+from orbit_net._cluster.actors.durable.schema import ActorSchema
+from orbit_net._cluster.actors.durable.shape_guard import history_in, reminder_methods
+from orbit_net._cluster.actors.durable.shapes import interface_of
+from support.scripted_actors import run, scripted
+
+
+def purse(version=1, steps=None, methods=(), /, **fields):
+    """Return a class with optional fields. ``steps`` has a function for each version, which changes data in place."""
+
+    def upgrade_state(cls, data, version):
+        if version in steps:
+            steps[version](data)
+        return data
+
+    state = make_dataclass("Purse", [(name, kind | None, None) for name, kind in fields.items()])
+    hook = {"upgrade_state": classmethod(upgrade_state)} if steps else {}
+    return scripted(state, schema_version=version, **hook, **dict(methods))
+
+
+def to_euros(data):
+    """Convert cents."""
+    data["balance"] = str(Decimal(data["balance"]) / 100)
+
+
+def refuse(data):
+    """Stand in for a retired step."""
+    raise ValueError("too old")
+
+
+CENTS, EUROS = purse(balance=int), purse(2, {1: to_euros}, balance=Decimal)
+
+
+async def put(cluster, kind, key=None, **values):
+    """Set fields of an actor."""
+    await run(cluster.actor(kind, key), lambda self: vars(self.state).update(values))
+
+
+async def balance(cluster, kind):
+    """Return the field ``balance``."""
+    return await run(cluster.actor(kind), lambda self: self.state.balance)
+
+
+async def check(store, old, new, *, reads_actors=True):
+    """Return the text of the errors and of the warnings for replacing a class."""
+    history, interface = history_in(store.records["#schema/Box"], "Box"), interface_of(ActorSchema.of(old))
+    deployed = Deployed(history, interface, await reminder_methods(store, "Box"), {}, reads_actors)
+    for name, record in store.records.items():
+        if reads_actors and not name.startswith("#"):
+            stored = json.loads(record.data)
+            deployed.states[name] = stored["schema"], stored["state"]
+    found = Check({name_of(new): ActorSchema.of(new)}, {"Box": deployed}, "--config FILE")
+    return "\n".join(found.errors["Box"]), "\n".join(found.warnings["Box"])
+
+
+async def migrate(cluster, store):
+    """Migrate all actors, and return the failures."""
+    await cluster.restart()
+    guard = cluster._node._durable().shapes
+
+    async def rewrite(actor):
+        return (await apply(store, actor, Repair("migrate"), guard.schemas["Box"], None)).reason
+
+    page = await migrate_page(store, "Box", guard.schemas["Box"], "", rewrite)
+    if not page.failures:
+        epoch = history_in(store.records["#schema/Box"], "Box").epoch
+        await retire(store, "Box", guard.shapes["Box"], epoch, has_unknown=page.has_unknown)
+    return page.failures
