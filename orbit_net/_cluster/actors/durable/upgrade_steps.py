@@ -63,6 +63,9 @@ class Gap(NamedTuple):
         """Return whether a record is unconverted, given its values at this version and after the last step."""
         if self.fields and _fields(after) - _fields(before) - set(self.fields):
             return True
+        renames = [one for one in self.changes if one.target] if self.fields else []
+        if any(_has(after, _names(one.path)) and not _has(after, _names(one.target)) for one in renames):
+            return True  # another step may have changed the value, but none has moved it
         return not self.changes or any(_is_left(one, before, after) for one in self.changes)
 
 

@@ -82,6 +82,7 @@ GAPS = {
         12.5,
     ),
     "second rename": ([], purse(3, {1: rename}, net=int), purse(3, {1: rename, 2: rename_again}, net=int), 1250),
+    "late rename": ([], purse(3, {1: double}, total=int), purse(3, {1: double, 2: rename}, total=int), 2500),
     "off by one": ([], purse(2, {2: to_euros}, balance=Decimal), EUROS, 12.5),
     "skipped rename": ([], purse(2, total=int), purse(2, {1: rename}, total=int), 1250),
     "forgotten rename": ([], purse(2, {1: note}, total=int), purse(2, {1: rename}, total=int), 1250),
