@@ -20,8 +20,9 @@ class ConnectionAgeSettings:
     """A server's maximum connection age and idle time (gRFC A9).
 
     A connection is drained with GOAWAY ``max_idle`` after its last call, or ``max_age`` (± 10 %) after it was opened;
-    no call is lost. Calls that are still open ``age_grace`` after the maximum age fail with UNAVAILABLE. Values are
-    seconds or timedeltas, and None (the default) disables them. A maximum age rebalances clients onto new servers.
+    its calls continue, except in grpclib's own client. Calls that are still open ``age_grace`` after the maximum age
+    fail with UNAVAILABLE. Values are seconds or timedeltas, and None (the default) disables them. A maximum age
+    rebalances clients onto new servers.
     """
 
     max_idle: OptionalSeconds = optional_seconds(None)

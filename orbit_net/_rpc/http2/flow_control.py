@@ -79,6 +79,17 @@ class FlowControl:
         self._is_far = delay >= _NEAR
         self.dry = max(self.window.size - 2 * STEP if self._is_far else 0, DEFAULT_MAX_FRAME_SIZE)
 
+    def hold(self) -> None:
+        """From now on, send nothing but the credit without which the peer cannot finish.
+
+        A draining grpcio server closes its socket as soon as the last response is in it. A frame that arrives after
+        that resets the connection, and the rest of the response is lost.
+        """
+        self.measure_from, self.is_probing = inf, False
+        self._set_delay(0.0)
+        for window in (self.window, *[stream.receive_window for stream in self._streams.values()]):
+            window.is_held = True
+
     def overdraw(self, stream: H2Stream, size: int) -> bool:
         """Return whether a frame of ``size`` bytes that exceeds its stream's window may predate a reduction."""
         self.overdraft -= min(size, -stream.receive_window.available)

@@ -18,16 +18,18 @@ class ReceiveWindow:
     """A window of ``size`` bytes. The peer may send ``available``; ``owed`` are consumed but not yet announced.
 
     Invariant: ``available + owed + (unconsumed bytes) == size + lent``. Credit is announced when it reaches half of the
-    size or ``STEP``, so that small messages do not each cost a WINDOW_UPDATE.
+    size or ``STEP``, so that small messages do not each cost a WINDOW_UPDATE. While ``is_held``, it is announced only
+    when the peer has run out.
     """
 
-    __slots__ = ("available", "lent", "owed", "size")
+    __slots__ = ("available", "is_held", "lent", "owed", "size")
 
     def __init__(self, size: int) -> None:
         self.size = size
         self.available = size
         self.owed = 0
         self.lent = 0
+        self.is_held = False
 
     def charge(self, size: int) -> bool:
         """Charge ``size`` received bytes. Return False if they exceed the window; 0 bytes never do (§6.9.1)."""
@@ -42,7 +44,7 @@ class ReceiveWindow:
             repaid = self.lent if self.lent <= self.owed else max(self.owed - 1, 0)
             self.lent -= repaid
             self.owed -= repaid
-        if self.owed < STEP and self.owed * 2 < self.size:
+        if (self.owed < STEP and self.owed * 2 < self.size) or (self.is_held and self.available > 0):
             return 0
         return self._announce()
 
@@ -51,6 +53,8 @@ class ReceiveWindow:
         lacking = min(size, MAX_WINDOW) - self.available
         if lacking <= 0:
             return 0
+        if self.is_held:
+            lacking = max(lacking, self.owed)
         from_owed = min(self.owed, lacking)
         self.lent += lacking - from_owed
         self.owed -= from_owed

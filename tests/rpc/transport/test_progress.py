@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import anyio
 import pytest
-from hyperframe.frame import HeadersFrame, PingFrame
+from hyperframe.frame import GoAwayFrame, HeadersFrame, PingFrame, WindowUpdateFrame
 
 from orbit_net._rpc.http2.peer_timeouts import StallBudget
 from orbit_net.client import Channel, ChannelSettings, KeepaliveSettings
@@ -169,6 +169,32 @@ async def test_client_provokes_no_reset_from_a_server_that_has_closed_with_its_r
     async with Channel("far:1", codec=RawCodec(), connector=connect) as channel, anyio.create_task_group() as tasks:
         tasks.start_soon(serve)
         assert len(await EchoStub(channel).unary(b"")) == 250_000
+
+
+@pytest.mark.parametrize("count", [40, 75, 110])
+async def test_stream_from_a_draining_server_survives_its_early_close(count):
+    ours, theirs = SlowLink(0.1, 2, 100).pair()
+
+    async def connect():
+        return ours
+
+    async def serve():
+        peer, body, window = RawPeer(theirs), message(bytes(10_000)) * count, 262_144
+        await peer.accept()
+        await peer.read(HeadersFrame)
+        await peer.send(peer.headers(1, OK_HEADERS), GoAwayFrame(0, last_stream_id=1))
+        while body:
+            if size := min(window, 16_384):
+                await peer.send(peer.data(1, body[:size]))
+                body, window = body[size:], window - size
+            elif isinstance(frame := await peer.frame(), WindowUpdateFrame) and frame.stream_id:
+                window += frame.window_increment
+        await peer.send(peer.headers(1, OK_TRAILERS, end=True))
+        await theirs.aclose()
+
+    async with Channel("far:1", codec=RawCodec(), connector=connect) as channel, anyio.create_task_group() as tasks:
+        tasks.start_soon(serve)
+        assert [len(one) async for one in EchoStub(channel).count(b"")] == [10_000] * count
 
 
 @pytest.mark.slow
