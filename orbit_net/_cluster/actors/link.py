@@ -352,7 +352,7 @@ class Link(Openable):
         self._scope: anyio.CancelScope | None = None
         self._open = False
         self._peer_stays = False
-        self._reason = "the link is full"
+        self._reason = ""
         self._relayed: Counter[str] = Counter()
         self._gate = LogRateLimiter.for_connections()
         self.connections = 0
@@ -554,8 +554,9 @@ class Link(Openable):
             if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
                 pending.reached = False
                 sent = "sent again" if pending.repeated else "sent"
+                wait = "the link is full" if self._open else f"still connecting to {self._name}"
                 pending.error = OrbitTimeout(
-                    f"timed out before the invocation was {sent}; the last error: {self._reason}"
+                    f"timed out before the invocation was {sent}; the last error: {self._reason or wait}"
                 )
             if self._admission.waiting:
                 self._admission.advance()

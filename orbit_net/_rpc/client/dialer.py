@@ -15,11 +15,12 @@ from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
+from orbit_net._rpc.client.resolver.registry import DnsResolver
 from orbit_net._rpc.transport.connection import Connection
 from orbit_net._rpc.transport.connector import connect_with
 from orbit_net._rpc.transport.freeze import FreezeGuard
-from orbit_net._rpc.transport.happy_eyeballs import race
-from orbit_net._rpc.transport.socket import lookup
+from orbit_net._rpc.transport.happy_eyeballs import interleave, race
+from orbit_net._rpc.transport.socket import has_own_lookup, lookup_keeping
 from orbit_net._rpc.transport.tunnel import tunnel_for
 from orbit_net.errors import ConnectError, NetworkError, OrbitError
 
@@ -89,10 +90,14 @@ class Connectors:
         return tunnel or partial(connect_with, self._lookup, address, probes)
 
     async def _lookup(self, address: TcpAddress) -> list[TcpAddress]:
-        return await self.hosts.resolve(address, partial(lookup, address), self._settings.connect_timeout)
+        ask = partial(lookup_keeping, address, partial(self.hosts.keep, address))
+        return await self.hosts.resolve(address, ask, self._settings.connect_timeout, is_kept=has_own_lookup(address))
 
     async def resolve_routes(self, resolver: Resolver, target: str) -> list[Route]:
         """Resolve ``target``, and return a route to each of its addresses."""
+        if type(resolver) is DnsResolver:
+            found, name = interleave(await self._lookup(resolver.address)), resolver.address.server_name
+            return [(str(address), self.connector(address, name, target)) for address in found]
         resolution = await self.hosts.resolve(target, resolver.resolve, self._settings.connect_timeout)
         return [
             (str(address), self.connector(address, endpoint.server_name, target))

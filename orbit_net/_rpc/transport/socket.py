@@ -13,7 +13,7 @@ import anyio
 from anyio.abc import SocketAttribute, SocketListener
 from anyio.streams.tls import TLSAttribute
 
-from orbit_net._base.aio.backend import has_custom_resolver
+from orbit_net._base.aio.backend import has_custom_resolver, running_loop
 from orbit_net._base.aio.threads import has_own_executor, run_apart
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
@@ -25,7 +25,7 @@ from orbit_net._rpc.transport.unix_listener import listen_unix
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from anyio.abc import ByteStream, Listener, SocketStream
 
@@ -159,24 +159,46 @@ def need_sockets(address: Address) -> None:
 
 async def lookup(address: TcpAddress) -> list[TcpAddress]:
     """Return all addresses of a host, in the system's order; raises :class:`ConnectError` when it has none."""
+    return await lookup_keeping(address, lambda _: None)
+
+
+async def lookup_keeping(address: TcpAddress, keep: Callable[[list[TcpAddress]], None]) -> list[TcpAddress]:
+    """Like :func:`lookup`. If :func:`has_own_lookup`, a thread passes the result to ``keep``, even once cancelled."""
     try:
-        found = await _address_info(address)
+        return _addresses(await _address_info(address, keep))
     except (OSError, UnicodeError) as error:
         if address.host.lower().endswith(".localhost"):  # loopback (RFC 6761 §6.3), which not every libc knows
             return await lookup(TcpAddress("localhost", address.port))
         raise ConnectError(f"cannot connect to {address}: {error}") from error
+
+
+def has_own_lookup(address: TcpAddress) -> bool:
+    """Return whether a thread of ours looks up ``address``, and not the event loop."""
+    # The standard library has only IDNA 2003, which maps some names to other hosts than anyio does.
+    return address.host.isascii() and not has_custom_resolver()
+
+
+def _addresses(found: Sequence[Any]) -> list[TcpAddress]:
     # Already sorted by RFC 6724. The caller interleaves the families.
     # Without IPv6 support, Python gives the number of the family in place of the host.
     return [TcpAddress(*anyio_address(one)) for *_, one in found if isinstance(one[0], str)]
 
 
-async def _address_info(address: TcpAddress) -> Sequence[Any]:
-    # The standard library has only IDNA 2003, which maps some names to other hosts than anyio does.
-    if has_own_executor.get() or has_custom_resolver() or not address.host.isascii():
+async def _address_info(address: TcpAddress, keep: Callable[[list[TcpAddress]], None]) -> Sequence[Any]:
+    if not has_own_lookup(address):
         with suppress(RuntimeError):  # asyncio's executor rejects jobs once the main thread has ended
             return await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
     host = address.host.encode() if address.host.isascii() else address.host
-    return await run_apart(lambda: _socket.getaddrinfo(host, address.port, 0, _socket.SOCK_STREAM, 0, 0))
+
+    def ask() -> Sequence[Any]:
+        found = _socket.getaddrinfo(host, address.port, 0, _socket.SOCK_STREAM, 0, 0)
+        keep(_addresses(found))
+        return found
+
+    if has_own_executor.get():
+        with suppress(RuntimeError):
+            return cast("Sequence[Any]", await running_loop().run_in_executor(None, ask))
+    return await run_apart(ask)
 
 
 def _reason(error: OSError) -> str:

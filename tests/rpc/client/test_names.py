@@ -74,7 +74,8 @@ class World:
     def __init__(self, network):
         self.network, self.fault, self.lookups = network, None, 0
 
-    async def address_info(self, _):
+    async def address_info(self, _, keep):
+        self.keep = keep
         self.lookups += 1
         if self.fault == "fails":
             raise socket.gaierror(socket.EAI_AGAIN, "SERVFAIL")
@@ -118,10 +119,21 @@ async def test_last_addresses_are_used_while_lookups_do_not_work(world, kind, fa
     async with stub_of(kind) as stub:
         await stub.unary(b"")
         world.fault = fault
-        await world.network.streams[0][1].aclose()
-        await anyio.sleep(700)
-        assert await stub.unary(b"x", timeout=3) == b"x"
+        for _ in range(3):
+            await world.network.streams[-1][1].aclose()
+            await anyio.sleep(700)
+            assert await stub.unary(b"x", timeout=3) == b"x"
     assert world.lookups > 1
+
+
+@pytest.mark.parametrize("kind", ["plain", "web", "pool"])
+async def test_lookup_that_outlasts_its_connection_attempt_serves_the_next(world, kind):
+    world.fault = "hangs"
+    async with stub_of(kind) as stub:
+        with pytest.raises(RpcError):
+            await stub.unary(b"", timeout=100)
+        world.keep([TcpAddress("127.0.0.1", 1)])
+        assert await stub.unary(b"x", timeout=100, wait_for_ready=True) == b"x"
 
 
 @pytest.mark.parametrize("fault", ["fails", "hangs"])

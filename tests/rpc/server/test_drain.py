@@ -85,7 +85,7 @@ async def test_drain_ends_built_in_watch_streams_before_goaway(monkeypatch):
         assert anyio.current_time() - began < 1.0
         await until(lambda: all(seen and seen[-1] == "end" for seen in heard.values()))
         assert heard["orbit"] == heard["grpc"] == [SERVING, NOT_SERVING, "end"]
-        assert left == [0]
+        assert left == [1]  # Raft's stream, on which other calls may depend, ends last
         assert registry.get("orbit") is SERVING  # of another server of the process
 
 

@@ -45,10 +45,18 @@ class KnownHosts:
     def __init__(self) -> None:
         self._hosts: dict[Hashable, _Host] = {}
 
-    async def resolve(self, name: Hashable, lookup: Callable[[], Awaitable[Found]], timeout: float) -> Found:
+    def keep(self, name: Hashable, found: object) -> None:
+        """Store a result that may have come too late, and give the next lookup more time. Thread-safe."""
+        if (host := self._hosts.get(name)) is not None:
+            host.found, host.duration = found, inf
+
+    async def resolve(
+        self, name: Hashable, lookup: Callable[[], Awaitable[Found]], timeout: float, *, is_kept: bool = False
+    ) -> Found:
         """Return the result of ``lookup()``, else the last one, else raise :class:`ConnectError`.
 
-        ``timeout`` is that of the caller's connection attempt.
+        ``timeout`` is that of the caller's connection attempt. ``is_kept`` means that a late result reaches
+        :meth:`keep`. Otherwise only longer waits can tell a slow lookup from one that hangs.
         """
         host = self._hosts[name] = self._hosts.pop(name, _Host())
         if len(self._hosts) > _MAX_HOSTS:
@@ -66,6 +74,8 @@ class KnownHosts:
                 host.error = str(error)
             finally:
                 host.duration = anyio.current_time() - began
+            if is_kept:
+                host.duration = 0.0
             # Half of the outage so far: exponential, and a brief failure delays nothing.
             host.failing_since = min(host.failing_since, began)
             host.retry_at = began + min((began - host.failing_since) / 2, _MAX_BACKOFF)
