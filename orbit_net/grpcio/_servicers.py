@@ -158,6 +158,7 @@ class Servicers(BaseServicers):
         if handler is None:
             raise GRPCError(Status.UNIMPLEMENTED, NOT_FOUND)
         self._admit(call)
+        call._runner.is_unary = not (handler.request_streaming or handler.response_streaming)
         context = None
         try:
             # A single request is awaited here, so that a slow client holds no thread.

@@ -48,6 +48,7 @@ class HandlerRunner:
         task: The asyncio or trio task, while the handler runs.
         inner_task: The ID of the task in which the interceptors have called the handler.
         cleanup_timeout: If set, the handler is cancelled once with this timeout, whatever the server's settings.
+        is_unary: Set by an adapter that serves a unary method as a stream.
     """
 
     # Class-level defaults: a constructor would add a function call to every RPC.
@@ -55,7 +56,7 @@ class HandlerRunner:
     scope: anyio.CancelScope | None = None
     task: Any = None
     cleanup_timeout: float | None = None
-    handled = False
+    handled = is_unary = False
     inner_task = 0
     _steps: Steps | None = None
     _work: Work | None = None
@@ -123,7 +124,7 @@ class HandlerRunner:
             self._cancellation.end()
             self._cancellation = None
         call.close()
-        if work is not None and not (call._client_streaming or call._server_streaming):
+        if work is not None and (not (call._client_streaming or call._server_streaming) or self.is_unary):
             work.finish(self._ticket, call.cancelled or not call._sent)
 
 

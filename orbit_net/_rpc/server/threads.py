@@ -98,7 +98,8 @@ class HandlerThread:
         assert self._open is not None
         if self.deadline is not None:
             call = self._open[0]
-            is_exempt = call._head.is_essential or call._client_streaming or call._server_streaming  # noqa: SLF001
+            is_stream = (call._client_streaming or call._server_streaming) and not call._runner.is_unary  # noqa: SLF001
+            is_exempt = is_stream or call._head.is_essential  # noqa: SLF001
             profile = None if is_exempt else current_pacer().profile(f"{self._method} in a thread")
             function = partial(self._run_in_time, function, profile, time.monotonic(), self.deadline.time_remaining())
         self._job = function

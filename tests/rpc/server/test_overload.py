@@ -9,6 +9,7 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
+from orbit_net import grpcio
 from orbit_net._rpc.overload import SHED
 from orbit_net._rpc.pacer import current_pacer
 from orbit_net.client import Channel, ConnectionPool
@@ -233,3 +234,26 @@ async def test_call_that_expires_in_the_executor_does_not_start_while_the_loop_i
             async with Channel(*await server.listen("127.0.0.1:0"), codec=RawCodec()) as channel:
                 assert await status_of(partial(EchoStub(channel).unary, b"", timeout=HANG)) is Status.DEADLINE_EXCEEDED
     assert started == []
+
+
+async def test_threaded_grpcio_servicer_sheds_the_calls_that_cannot_finish(monkeypatch):
+    release, now = threading.Event(), [0]
+
+    def unary(request, _):
+        now[0] += 0.22 * HANG
+        return request
+
+    async def start():
+        await until(lambda: pool._work_queue.qsize() == 8)
+        release.set()
+
+    monkeypatch.setattr("orbit_net._rpc.server.threads.time", type("Time", (), {"monotonic": lambda: now[0]}))
+    with ThreadPoolExecutor(1) as pool:
+        servicers = grpcio.Servicers(pool)
+        servicers.add_registered_method_handlers("test.Echo", {"Unary": grpcio.unary_unary_rpc_method_handler(unary)})
+        async with Server([servicers]) as server, anyio.create_task_group() as tasks:
+            await until(pool.submit(release.wait, HANG).running)
+            tasks.start_soon(start)
+            async with Channel(*await server.listen("127.0.0.1:0"), codec=RawCodec()) as channel:
+                statuses = await burst(partial(EchoStub(channel).unary, b"", timeout=HANG), 8)
+    assert statuses == {Status.OK: 4, Status.RESOURCE_EXHAUSTED: 4}
