@@ -203,8 +203,15 @@ class Activation:
 
     @property
     def can_move(self) -> bool:
-        """Whether another node could activate the actor without any loss."""
-        return self.phase is Phase.ALIVE and getattr(self._runner, "is_all_stored", False)
+        """Whether another node could activate the actor without any loss, and without calls waiting for user code."""
+        if self.phase is not Phase.ALIVE:
+            return False
+        # A closing actor holds new calls until its re-entrant turns end, and those may be waiting for such a call.
+        if self.actor_type.reentrant:
+            return False
+        # A hook may be slow, or fail on the other node only.
+        has_hook = self.actor_type.has_on_activate or hasattr(self._actor, "on_deactivate")
+        return not has_hook and getattr(self._runner, "is_all_stored", False)
 
     def move(self) -> None:
         """Deactivate the actor between two turns, if it can move then. Its queued turns are routed again."""
