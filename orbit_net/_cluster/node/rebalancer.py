@@ -15,6 +15,7 @@ import anyio.lowlevel
 
 from orbit_net._cluster.directory.placement import can_host, choose
 from orbit_net._cluster.node.peer_probe import peer_reports
+from orbit_net._cluster.node.schemas import shapes_of
 from orbit_net.model import NodeId, NodeStatus
 
 if TYPE_CHECKING:
@@ -52,9 +53,10 @@ async def rebalance(parts: NodeParts, directory: JoinedDirectory) -> None:
 async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
     """Move the actors that belong to ``peers``, and return the peers that cannot take theirs yet."""
     guard, activations = parts.store.guard, parts.actors.actors._activations  # noqa: SLF001 - not public
-    if guard is None or not guard.is_active:
+    shapes = shapes_of(parts)
+    if shapes is None or guard is None or not guard.is_active:
         return set()
-    moves = {}
+    moves: dict[AddressableReference, NodeId] = {}
     for count, reference in enumerate(list(activations), 1):
         if reference in activations and activations[reference].can_move and (host := _host(parts, reference)) in peers:
             moves[reference] = host
@@ -62,22 +64,23 @@ async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
             await anyio.lowlevel.checkpoint()
     if not moves:
         return set()
+    # With another schema, a peer may be unable to read the record, or save one that a rollback cannot read.
     ready = {
-        peer
+        peer: {one.type for one in report.actors if one.schema == shapes.digests.get(one.type)}
         for peer, report in (await peer_reports(parts)).items()
         if not report.not_ready
         and report.store
         and (report.store.health, report.store.identity) == ("ok", guard.claim.id)
     }
-    if moving := [reference for reference, host in moves.items() if host in ready]:
+    if moving := [reference for reference, host in moves.items() if reference.addressable_type in ready.get(host, ())]:
         _log.info(
             "%s hands %d durable actors to nodes that have joined (directory.rebalance)", parts.node_id, len(moving)
         )
     for reference in moving:
-        if reference in activations and _host(parts, reference) in ready:
+        if reference in activations and _host(parts, reference) == moves[reference]:
             activations[reference].move()
             await anyio.sleep(min(max(_DURATION / len(moving), _MIN_PAUSE), _MAX_PAUSE))
-    return peers - ready
+    return peers - ready.keys()
 
 
 def _host(parts: NodeParts, reference: AddressableReference) -> NodeId | None:

@@ -10,7 +10,7 @@ import pytest
 from orbit_net._cluster.keyspace.forwarding import LeaderRoute
 from orbit_net._cluster.node import rebalancer
 from orbit_net._tools.cli.cluster.node_screen import _facts
-from orbit_net.actors import Actor
+from orbit_net.actors import Actor, stored_as
 from orbit_net.client import Channel
 from orbit_net.errors import ConnectionLost
 from orbit_net.node import NodeConfig, OrbitNode
@@ -240,3 +240,39 @@ async def test_returning_node_gets_back_the_busy_actors_that_lose_nothing_by_mov
         while not await add_to_all() >= set(movable):
             pass
         assert await add_to_all() == set(movable) != set()
+
+
+class Versioned(Stored):
+    pass
+
+
+@stored_as("Versioned")
+class Upgraded(Stored):
+    schema_version = 2
+
+    @classmethod
+    def upgrade_state(cls, data, version):
+        return data
+
+
+async def test_returning_node_gets_no_actors_of_a_class_whose_schema_differs(tmp_path, monkeypatch):
+    monkeypatch.setattr(Nodes, "durable", [Versioned, Stored])
+    monkeypatch.setattr(rebalancer, "_INTERVAL", 0.1)
+
+    async def add_to_all(kind):
+        for key in range(12):
+            await nodes["a"].actors.proxy(kind, key).add()
+        return {one for one in nodes["c"].actors.actors.active if one.addressable_type == kind.__name__}
+
+    async with running("abc", tmp_path, **RAFT) as nodes:
+        await eventually(lambda: all(len(node.directory.nodes) == 3 for node in nodes.values()))
+        assert await add_to_all(Versioned)
+        share = await add_to_all(Stored)
+        await nodes.stop("c")
+        for kind in Nodes.durable:  # actors move in the order of their activation
+            await add_to_all(kind)
+        nodes.durable = [Upgraded, Stored]
+        await nodes.start("c")
+        while await add_to_all(Stored) != share:
+            pass
+        assert not await add_to_all(Versioned)
