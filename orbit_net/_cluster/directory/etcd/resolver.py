@@ -256,7 +256,7 @@ class EtcdNodeResolver(Openable):
         elif membership is None:
             return
         elif status is NodeStatus.STOPPED:
-            membership.lost("its key was deleted from etcd, or another process registered under its name")
+            membership.lost("its directory entry expired or was deleted, or another process registered under its name")
         elif member.lease != self.lease:
             self._members.drop(member.info.id)
 
