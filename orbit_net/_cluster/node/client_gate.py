@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from inspect import signature
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -12,6 +13,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import capable
 from orbit_net._cluster.auth.member_gate import MemberGate, is_member
 from orbit_net._rpc.interceptors.authentication import caller_identity
+from orbit_net._rpc.interceptors.bearer import BearerToken
 from orbit_net._rpc.overload import is_essential
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
@@ -34,11 +36,24 @@ _OPEN: Final = (*_SELF_GUARDED, "/grpc.health.v1.Health/", "/orbit.shared.Health
 _OF_NODES: Final = (*_SELF_GUARDED, "/orbit.shared.ConnectionService/GetConnectionInfo")
 
 
+def _check_interceptor(authenticate: Callable[..., object]) -> None:
+    try:
+        signature(authenticate).bind(None, None)
+    except ValueError:  # compiled code may have no signature
+        pass
+    except TypeError:
+        raise ConfigurationError("authenticate= takes an interceptor, such as BearerAuthentication(verify)") from None
+    if isinstance(authenticate, BearerToken):
+        raise ConfigurationError("BearerToken is for clients: pass authenticate=BearerAuthentication(verify)")
+
+
 class ClientGate:
     """Passes the calls of clients through ``authenticate``, and logs when a later interceptor rejects a peer."""
 
     def __init__(self, parts: NodeParts, authenticate: Interceptor[Call] | None) -> None:
         capable("authenticate", authenticate, ("__call__",))
+        if authenticate is not None:
+            _check_interceptor(authenticate)
         if authenticate is not None and parts.config.security is None:
             raise ConfigurationError(
                 "authenticate= needs [security], by which the node recognizes its peers: set security.secrets"

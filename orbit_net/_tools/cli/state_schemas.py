@@ -106,7 +106,8 @@ def _schemas_of(application: str, config: Path | None) -> dict[str, ActorSchema]
         shapes = [shape_of(one) for one in schemas.values() if one.stateful]
     except Exception as error:  # from the application's module too, and status 1 would mean that it is incompatible
         cause = error if isinstance(error, ConfigurationError) else f"{type(error).__name__}: {error}"
-        raise CommandError(f"cannot load {application}: {cause}", 2) from error
+        hint = "; pass a node's file with --config" * (config is None and "[security]" in str(cause))
+        raise CommandError(f"cannot load {application}: {cause}{hint}", 2) from error
     if not shapes:
         raise CommandError(f"{application} has no Actor class with state", 2)
     return schemas

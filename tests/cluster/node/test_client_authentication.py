@@ -151,6 +151,9 @@ async def test_authentication_without_security_and_a_node_outside_a_handler_are_
     config = NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"})
     with pytest.raises(ConfigurationError, match=r"security\.secrets"):
         OrbitNode(config, authenticate=BearerAuthentication(verify))
+    for mistake in (BearerToken("ann"), verify):
+        with pytest.raises(ConfigurationError, match=r"BearerAuthentication\(verify\)"):
+            OrbitNode(config, authenticate=mistake)
     async with OrbitNode(config):
         with pytest.raises(LocalProtocolError):
             current_node()
