@@ -71,6 +71,8 @@ class Actor(Generic[State]):
 
     schema_version: ClassVar[int] = 1
     """Stored with the state. Raise it when old state needs :meth:`upgrade_state`."""
+    strict_upgrades: ClassVar[bool] = False
+    """Whether a record of an earlier version fails unless :meth:`upgrade_state` has a step for it."""
 
     _orbit_owner: Owner | None = None
 
@@ -81,7 +83,7 @@ class Actor(Generic[State]):
     def upgrade_state(cls, data: Any, version: int) -> Any:
         """Return the JSON value ``data``, stored under the schema ``version``, in the form of ``version + 1``.
 
-        It must have no other effect: a node also calls it with made-up data, to learn which steps it has.
+        It should have no other effect: a node also calls it with placeholders, to learn which steps it has.
         """
         return data
 

@@ -147,7 +147,7 @@ def _unreadable(schema: ActorSchema, states: Mapping[str, tuple[int, Any]]) -> l
         try:
             if state is not None:
                 schema.state.known(schema.upgraded_json(state, version))
-        except Exception as error:  # noqa: BLE001 - the hook may raise anything
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - the hook may raise anything
             cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {error!r}"
             found.append(f"{actor} could not be read: {cause}")
     more = len(found) - _MAX_SHOWN

@@ -154,6 +154,7 @@ class ActorSchema:
         self.version: int = actor_class.schema_version
         self.has_hook = sum("upgrade_state" in vars(base) for base in actor_class.__mro__) > 1
         """Whether the class overrides ``upgrade_state``."""
+        self.is_strict = actor_class.strict_upgrades is True
         self.gaps: Sequence[tuple[Gap, str]] = ()
         """The conversions that the hook lacks, with their messages. They depend on the store, so set them on a copy."""
         self._methods: dict[str, MethodSchema] = {}
@@ -202,12 +203,13 @@ class ActorSchema:
     def _upgrade(self, first: int, data: Any) -> Any:
         passed = []
         for version in range(first, self.version):
-            for gap, message in self.gaps:
-                if gap.version == version:
-                    if not gap.changes:
-                        raise Mismatch(message)
-                    passed.append((gap, message, leaves_of(data)))
+            gaps = [(gap, message, leaves_of(data)) for gap, message in self.gaps if gap.version == version]
             data = self.upgrade_step(data, version)
+            for gap, message, before in gaps:
+                if gap.changes:
+                    passed.append((gap, message, before))
+                elif gap.affects(before, leaves_of(data)):
+                    raise Mismatch(message)
         for gap, message, before in passed:
             if gap.affects(before, leaves_of(data)):
                 raise Mismatch(message)

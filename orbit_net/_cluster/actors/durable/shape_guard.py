@@ -16,7 +16,6 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.durable.clock_mark import BEYOND
 from orbit_net._cluster.actors.durable.inspection import read_parts
 from orbit_net._cluster.actors.durable.shape_history import (
-    RESTORED,
     History,
     code_of,
     decode_history,
@@ -89,15 +88,6 @@ def history_in(record: Record | None, actor_type: str) -> History:
             f"cannot check {actor_type} against its stored schemas in the record {record.actor}: {error}. "
             f"To discard them, run: {how_to_accept(actor_type, _code_of_damaged(record))}"
         ) from None
-
-
-def as_restored(record: Record) -> Record:
-    """Return a record of a backup as a restore writes it: a history is marked as lacking the later releases."""
-    if record.actor.startswith(SCHEMAS):
-        with suppress(ValueError):  # a node reports the damage
-            data = decode_history(record.data).approving(RESTORED).encode()
-            return Record(record.actor, record.version, record.fence, data, record.due)
-    return record
 
 
 async def save(store: StateStore, actor_type: str, record: Record | None, history: History) -> bool:
@@ -292,7 +282,8 @@ class ShapeGuard:
                 raise _incompatible(errors)
             history, gaps = review_steps(found.history, schema, shape)
             warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(history, schema)]
-            if (expected := expected_gaps(history, schema, gaps)) and await has_actors(store, name):
+            certain = [one for one in gaps if not one.changes]  # the others need a sample
+            if (expected := expected_gaps(history, schema, certain)) and await has_actors(store, name):
                 warnings += [gap_text(name, one) for one in expected]
             history = history.starting(shape)
             if await save(store, name, found.record, history):

@@ -27,8 +27,6 @@ MAX_BYTES: Final = 512 * 1_024
 MAX_SHAPES: Final = 64
 _MAX_APPROVED: Final = 16
 _OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted", "removed")
-RESTORED: Final = "restored"
-"""Among the approved codes from a restore until the next start: later releases are missing from the history."""
 _MIGRATED: Final = "migrated"
 """Among the accepted keys of an entry that stays only for removed fields or reminders."""
 
@@ -38,8 +36,8 @@ class Step(NamedTuple):
 
     Attributes:
         sample: A state of that version, or None if its shape is unknown.
-        converts: The paths that ``upgrade_state`` has changed in it; only ``state`` if they are unknown.
-        suspects: The paths whose name or type has changed with the version.
+        converts: The paths that ``upgrade_state`` has used in it; only ``state`` if they are unknown.
+        suspects: The paths whose name has changed with the version.
     """
 
     sample: Any = None
@@ -203,9 +201,8 @@ class History:
 
     def starting(self, shape: ActorShape) -> History:
         """Return the history after a node has started with a shape, whose new values no acceptance covers."""
-        approved = tuple(one for one in self.approved if one != RESTORED)
         if self.has(shape) and self.started == digest(shape):
-            return replace(self, approved=approved)
+            return self
         entries = [Entry(shape) if one.shape == shape else one for one in self.entries]
         if not self.has(shape):
             entries.append(Entry(shape))
@@ -215,7 +212,7 @@ class History:
             for version, one in self.steps.items()
             if version >= shape["version"]
         }
-        return History(tuple(entries), digest(shape), self.epoch + 1, approved, {**self.steps, **undone})
+        return History(tuple(entries), digest(shape), self.epoch + 1, self.approved, {**self.steps, **undone})
 
     def migrated(self, shape: ActorShape, *, has_unknown: bool, methods: Collection[str] | None) -> History:
         """Retire the shapes that no longer matter once all state has been rewritten in ``shape``.

@@ -58,7 +58,7 @@ RULES: Final = {
     "unconverted": Rule(
         _WARNING,
         "schema_version is raised without a step in upgrade_state",
-        "if a unit or meaning has changed, add the step",
+        "if a unit or meaning has changed, add the step, and set strict_upgrades = True",
     ),
     "unused": Rule(_WARNING, "upgrade_state has a step that never runs", "raise schema_version by one for each step"),
     "caller": Rule(

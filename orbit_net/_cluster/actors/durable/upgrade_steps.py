@@ -1,25 +1,27 @@
 """Finds the conversions that a class's ``upgrade_state`` lacks. No I/O.
 
 A *step* converts a state of one version to the next. Types do not show whether one is needed: cents and euros may both
-be integers. A record does not show whether one has run: zero cents are zero euros. So each step is tried on a sample,
-and the history keeps what it has converted. A later class must convert that too, and also each value whose type or
-name has changed with the version. Otherwise it has a *gap*, which no record may pass.
+be integers. A record does not show whether one has run: zero cents are zero euros. So each step is probed, and the
+history keeps the fields that it has used. A later class must convert those too. Otherwise it has a *gap*, which no
+unconverted record may pass. A step that the store has never seen is required only by ``strict_upgrades``: a correct
+class may have raised its version without one.
+
+Only ``state check`` runs the hook on samples.
 """
 
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.samples import differences, leaves_of, sample_of
-from orbit_net._cluster.actors.durable.shape_history import MAX_SHAPES, RESTORED, Step
+from orbit_net._cluster.actors.durable.shape_history import MAX_SHAPES, Step
 from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare_types
 from orbit_net._cluster.actors.durable.shapes import digest, field_names
+from orbit_net._cluster.actors.durable.step_probe import WHOLE, effect_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -29,9 +31,6 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.shape_history import History
     from orbit_net._cluster.actors.durable.shapes import ActorShape
 
-_WHOLE: Final = "state"
-"""The path for a step whose effect is unknown."""
-
 
 class Gap(NamedTuple):
     """The values of a version that are not converted.
@@ -39,14 +38,12 @@ class Gap(NamedTuple):
     Attributes:
         version: The version whose step is at fault.
         paths: The values.
-        changes: Their changes, if each record must show whether it is affected.
-        fields: If a whole step is missing, the fields of the state. The other steps must not move a value elsewhere.
+        changes: Their renames, if the step exists and each record must show whether it is affected.
     """
 
     version: int
     paths: tuple[str, ...]
     changes: tuple[Finding, ...] = ()
-    fields: Collection[str] = ()
 
     @property
     def code(self) -> str:
@@ -56,21 +53,19 @@ class Gap(NamedTuple):
     @property
     def finding(self) -> Finding:
         """The gap as a finding."""
-        cause = self.changes[0].example if self.changes else "an earlier release converted it"
+        cause = self.changes[0].example if self.changes else "the step for it is missing"
         return Finding("step", ", ".join(self.paths[:5]), f"it is left as in version {self.version}, and {cause}")
 
     def affects(self, before: Leaves, after: Leaves) -> bool:
-        """Return whether a record is unconverted, given its values at this version and after the last step."""
-        if self.fields and _fields(after) - _fields(before) - set(self.fields):
-            return True
-        renames = [one for one in self.changes if one.target] if self.fields else []
-        if any(_has(after, _names(one.path)) and not _has(after, _names(one.target)) for one in renames):
-            return True  # another step may have changed the value, but none has moved it
-        return not self.changes or any(_is_left(one, before, after) for one in self.changes)
+        """Return whether a record is unconverted, given its values at this version and after the last step.
 
-
-def _fields(state: Leaves) -> set[str]:
-    return {name for path in state for name in path.split(".")[1:2]}
+        Without ``changes``, ``after`` has the values after the step at fault.
+        """
+        if not self.changes:
+            return not any(_has(differences(before, after), _names(path)) for path in self.paths)
+        # A step may leave a zero to the new field's default.
+        before = {path: values for path, values in before.items() if any(value for _, value in values)}
+        return any(_is_left(one, before, after) for one in self.changes)
 
 
 def _names(path: str) -> list[str]:
@@ -99,6 +94,8 @@ def _tried(schema: ActorSchema, sample: Any, versions: Iterable[int]) -> Any:
             data = schema.upgrade_step(data, version)
     except Exception as error:  # noqa: BLE001 - the hook may raise anything
         return error
+    except SystemExit as error:
+        return RuntimeError(error)
     return data
 
 
@@ -112,43 +109,20 @@ def _read(schema: ActorSchema, sample: Any, version: int) -> Leaves | Exception:
 
 
 def _has_step(schema: ActorSchema, version: int, sample: Any = None) -> bool:
-    """Return whether the hook uses the data of a version. Any use of the ellipsis as a state fails."""
-    return any(_tried(schema, one, [version]) != one for one in (..., sample) if one is not None)
+    return bool(effect_of(schema, version, sample).paths)
 
 
-def _changed(schema: ActorSchema, version: int, sample: Any) -> set[str]:
-    """Return the paths that a step changes in a sample."""
-    if not _has_step(schema, version, sample):
-        return set()
-    if sample is None or isinstance(after := _tried(schema, sample, [version]), Exception):
-        return {_WHOLE}
-    return differences(leaves_of(sample), leaves_of(after)) or {_WHOLE}
-
-
-def _needed(schema: ActorSchema, version: int, sample: Any, changed: set[str]) -> set[str]:
-    """Return those changes of a step that the class notices, unlike filling in a default."""
-    if changed <= {_WHOLE}:
-        return changed
-    converted, skipped = _read(schema, sample, version), _read(schema, sample, version + 1)
-    if isinstance(converted, Exception) or isinstance(skipped, Exception):
-        return changed
-    noticed = differences(converted, skipped)
-    return noticed and (changed & noticed or changed)
+def _has_unused_step(schema: ActorSchema) -> bool:
+    return _has_step(schema, schema.version) and not _has_step(schema, schema.version + 1)
 
 
 def _changes(old: ActorShape, new: ActorShape) -> list[Finding]:
     return compare_types(old, new, old["state"], new["state"], "state")
 
 
-def _suspects(history: History, version: int, shape: ActorShape) -> list[Finding]:
-    """Return the changes since a version after which its values are readable, but may mean something else."""
-    found = []
-    for entry in history.entries:
-        changes = _changes(entry.shape, shape) if entry.shape["version"] == version else []
-        may_be_replaced = any(one.rule == "added" for one in changes)
-        found += [one for one in changes if one.verdict is Verdict.ERROR]
-        found += [one for one in changes if one.rule == "widened" or (one.rule == "removed" and may_be_replaced)]
-    return found
+def _renames(history: History, version: int, shape: ActorShape) -> list[Finding]:
+    shapes = (one.shape for one in history.entries if one.shape["version"] == version)
+    return [one for old in shapes for one in _changes(old, shape) if one.verdict is Verdict.ERROR and one.target]
 
 
 def _was_converted(history: History, version: int, old: ActorShape | None, shape: ActorShape) -> bool:
@@ -164,7 +138,7 @@ def _was_converted(history: History, version: int, old: ActorShape | None, shape
     return shape["version"] > version + 1 and (is_retyped or (not rules and shape["version"] > previous["version"]))
 
 
-def _first_step(history: History, version: int, shape: ActorShape) -> Step:
+def _first_step(history: History, schema: ActorSchema, version: int, shape: ActorShape) -> Step:
     """Return what the shapes show of a step that is not recorded, or was rolled back."""
     shapes = [one.shape for one in history.entries]
     own = [one for one in (*shapes, history.previous) if one is not None and one["version"] == version]
@@ -172,44 +146,37 @@ def _first_step(history: History, version: int, shape: ActorShape) -> Step:
     if version in history.steps:
         converts = history.steps[version].converts
     else:
-        converts = (_WHOLE,) * _was_converted(history, version, own[-1] if own else None, shape)
-    if not own or (history.previous or shape)["version"] > version:  # 0.4.0 has run and trusted these changes
-        return Step(sample, converts)
-    # A wider number or a removed field needs no hook, unless a release that had one may be missing from the history.
-    may_lack_release = shape["version"] > version + 1 or "hook" not in shape or RESTORED in history.approved
-    latest, settled = _changes(own[-1], shape), _suspects(history, version, own[-1])
-    suspects = {
-        one.path
-        for one in _suspects(history, version, shape)
-        if one.verdict is Verdict.ERROR or may_lack_release
-        if one in latest or (one.verdict is Verdict.ERROR and not one.target and one not in settled)
-    }
-    return Step(sample, converts, tuple(sorted(suspects)))
+        converts = (WHOLE,) * _was_converted(history, version, own[-1] if own else None, shape)
+    is_new = (history.previous or shape)["version"] <= version
+    is_misnumbered = is_new and _has_unused_step(schema) and effect_of(schema, schema.version, sample).needed
+    if schema.is_strict or (is_misnumbered and version + 1 == schema.version):
+        converts = converts or (WHOLE,)
+    latest = _changes(own[-1], shape) if own and is_new else []
+    renamed = {one.path for one in _renames(history, version, shape) if one in latest}
+    return Step(sample, converts, tuple(sorted(renamed)))
 
 
 def _has_steps(history: History, schema: ActorSchema, version: int, sample: Any) -> bool:
     """Return whether the hook has all steps from a version to the next one that was deployed."""
     later = [one.shape["version"] for one in history.entries if one.shape["version"] > version]
-    return all(_has_step(schema, one, sample) for one in range(version, min([schema.version, *later])))
+    skipped = range(version + 1, min([schema.version, *later]))
+    return _has_step(schema, version, sample) and all(_has_step(schema, one) for one in skipped)
 
 
 def _gap(history: History, schema: ActorSchema, shape: ActorShape, version: int, step: Step) -> Gap | None:
-    changed = _changed(schema, version, step.sample)
-    lost = set(step.converts) - changed
-    if changed and (step.sample is None or isinstance(_tried(schema, step.sample, [version]), Exception)):
-        lost = set()
-    elif changed and (_WHOLE in lost or lost != set(step.converts)):  # the step stays, perhaps for fewer fields
-        lost &= leaves_of(sample_of(shape)).keys()
+    used, _, is_complete = effect_of(schema, version, step.sample)
+    lost = set(step.converts) - used if is_complete else set()
+    if used and (WHOLE in lost or lost != set(step.converts)):  # the step stays, perhaps for fewer fields
+        lost &= {f"state.{name}" for name in field_names(shape)}
     if lost:
         return Gap(version, tuple(sorted(lost)))
-    is_trusted = _has_steps(history, schema, version, step.sample)
+    replaced = set(step.converts) - used
     changes = [
         one
-        for one in _suspects(history, version, shape)
-        if one.path in step.suspects and (one.target or not is_trusted)
+        for one in _renames(history, version, shape)
+        if one.path in step.suspects and one.path not in used and (schema.is_strict or replaced & {one.path, WHOLE})
     ]
-    fields = () if is_trusted else field_names(shape)
-    return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes), fields) if changes else None
+    return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes)) if changes else None
 
 
 def review_steps(history: History, schema: ActorSchema, shape: ActorShape) -> tuple[History, list[Gap]]:
@@ -220,10 +187,7 @@ def review_steps(history: History, schema: ActorSchema, shape: ActorShape) -> tu
         if version >= schema.version:
             continue
         is_known = version in steps and (history.previous or shape)["version"] > version
-        step = steps[version] if is_known else _first_step(history, version, shape)
-        if step.sample is None and (earlier := steps.get(version - 1, Step()).sample) is not None and not is_known:
-            with suppress(TypeError, ValueError):  # a skipped version has no shape, but the step before it has a result
-                step = step._replace(sample=read_json(write_json(_tried(schema, earlier, [version - 1]))))
+        step = steps[version] if is_known else _first_step(history, schema, version, shape)
         if (gap := _gap(history, schema, shape, version, step)) is not None and (
             gap.code in approved or history.accepts_no_hook(version, shape)
         ):
@@ -232,10 +196,10 @@ def review_steps(history: History, schema: ActorSchema, shape: ActorShape) -> tu
         if gap is not None:
             gaps.append(gap)
         # A step that a release has done without stays optional: the hook of a later version may ignore its argument.
-        is_optional = is_known and not (step.converts or step.suspects) and schema.version > version + 1
-        if (gap is None or gap.changes) and not is_optional:
-            needed = _needed(schema, version, step.sample, _changed(schema, version, step.sample))
-            if needed != {_WHOLE} or not step.converts:
+        is_optional = is_known and not step.converts and schema.version > version + 1
+        if gap is None and not is_optional:
+            needed = effect_of(schema, version, step.sample).needed
+            if needed != {WHOLE} or not step.converts:
                 step = step._replace(converts=tuple(sorted(needed)))
         steps[version] = step
     return replace(history, steps=steps, approved=approved), gaps
@@ -247,9 +211,7 @@ def expected_gaps(history: History, schema: ActorSchema, gaps: Iterable[Gap]) ->
     for gap in gaps:
         if any(one["version"] <= gap.version for one in history.stored):
             sample = history.steps[gap.version].sample
-            after = _tried(schema, sample, range(gap.version, schema.version))
-            if not _has_step(schema, gap.version, sample) and isinstance(after, Exception):
-                after = sample
+            after = _tried(schema, sample, range(gap.version, schema.version)) if gap.changes else sample
             if gap.affects(leaves_of(sample), leaves_of(after)):
                 found.append(gap)
     return found
@@ -269,7 +231,8 @@ def hook_failures(history: History, schema: ActorSchema, shape: ActorShape) -> l
             for one in _changes(old, shape):
                 if one.verdict is Verdict.FAILURE and not isinstance(after, Exception):
                     is_shown = isinstance(result, Mismatch) and _names(result.path)[:2] == _names(one.path)[:2]
-                    is_trusted = _has_steps(history, schema, version, sample) and not is_shown
+                    is_used = one.path in effect_of(schema, version, sample).paths  # perhaps only for some values
+                    is_trusted = _has_steps(history, schema, version, sample) and (is_used or not is_shown)
                     if not is_trusted and _is_left(one, leaves_of(sample), leaves_of(after)):
                         found.append(one)
     return list(dict.fromkeys(found))
@@ -278,10 +241,10 @@ def hook_failures(history: History, schema: ActorSchema, shape: ActorShape) -> l
 def hook_warnings(history: History, schema: ActorSchema) -> list[Finding]:
     """Return a finding for a step that can never run, and for a new version without a step."""
     found, version = [], schema.version
-    if schema.has_hook and (version == 1 or (_has_step(schema, version) and not _has_step(schema, version + 1))):
+    if schema.has_hook and (version == 1 or _has_unused_step(schema)):
         found.append(Finding("unused", "state", f"it is called only for versions below {version}"))
     if (previous := history.previous) is not None:
         for one in range(previous["version"], version)[:MAX_SHAPES]:
-            if not _has_step(schema, one, sample_of(previous)):
+            if not _has_step(schema, one, sample_of(previous) if one == previous["version"] else None):
                 return [*found, Finding("unconverted", "state", f"the values of version {one} are read as they are")]
     return found

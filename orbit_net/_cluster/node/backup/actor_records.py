@@ -16,7 +16,7 @@ from orbit_net._cluster.state.backend import check_format
 from orbit_net._cluster.state.copying import check_target, fill
 from orbit_net._cluster.state.etcd import ANY_RECORD
 from orbit_net._cluster.state.identity import IDENTITY, Identity
-from orbit_net._cluster.state.store import SCHEMAS, Write, is_actor
+from orbit_net._cluster.state.store import Write, is_actor
 from orbit_net.errors import ConfigurationError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import DeleteRangeRequest
@@ -44,22 +44,18 @@ def prepare_actors(backup: Backup, config: NodeConfig) -> tuple[Backup, Callable
     Returns the backup to restore, whose key space has them if that is the store, and a function that writes them to
     any other store and returns the store's new identity. Raises :class:`ConfigurationError` and :class:`StorageError`.
     """
-    from orbit_net._cluster.actors.durable.shape_guard import as_restored  # noqa: PLC0415 - plain nodes need none
-
     keys = state_keys(config)
     records = _from_keyspace(backup, keys) if backup.actors is None else backup.actors
-    records = [as_restored(record) for record in records if record.actor != IDENTITY]
+    records = [record for record in records if record.actor != IDENTITY]
     if store_kind(config) is StoreKind.KEYSPACE:
         if backup.actors is not None:
             keyspace = _with_records(backup.keyspace or Keyspace(), keys, records)
             backup = replace(backup, keyspace=keyspace, raft=backup.raft or SnapshotHead(keyspace=True))
         if records and backup.keyspace is not None:
             identity = Identity(sha256(backup.checksum).hexdigest()[:16])  # the same on every node
-            changed = {one.actor: one.data for one in records if one.actor.startswith(SCHEMAS)}
-            for name, data in (changed | {IDENTITY: identity.encode()}).items():
-                stored = backup.keyspace.versions.get(keys.actors + name.encode())
-                write = Write(name, 0 if stored is None else stored.mod_revision, 0, data)
-                backup.keyspace.apply(0, encode_request(keys.transaction([write])))
+            stored = backup.keyspace.versions.get(keys.actors + IDENTITY.encode())
+            write = Write(IDENTITY, 0 if stored is None else stored.mod_revision, 0, identity.encode())
+            backup.keyspace.apply(0, encode_request(keys.transaction([write])))
             return backup, lambda: identity
     elif records:
         anyio.run(_check, config, records)

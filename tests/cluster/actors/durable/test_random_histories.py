@@ -33,6 +33,7 @@ class Release:
     argument: str = "count"
     steps: tuple = ()
     deleted: frozenset = frozenset()
+    is_strict: bool = False
 
     @cached_property
     def request(self):
@@ -49,7 +50,13 @@ class Release:
             return total / unit
 
         steps = {version: one for version, one in enumerate(self.steps, 1) if version not in self.deleted}
-        return purse(len(self.steps) + 1, steps, {"add": add}, **{name: kind}, **dict.fromkeys(self.extras, bool))
+        return purse(
+            len(self.steps) + 1,
+            steps,
+            {"add": add, "strict_upgrades": self.is_strict},
+            **{name: kind},
+            **dict.fromkeys(self.extras, bool),
+        )
 
     def edited(self, random, fresh):
         name, kind = random.choice([self.name, fresh]), random.choice([self.kind, self.kind, Decimal, str])
@@ -62,7 +69,7 @@ class Release:
 class Application:
     def __init__(self, seed, cluster, store, outcomes):
         self.seed, self.random, self.cluster, self.store, self.outcomes = seed, Random(seed), cluster, store, outcomes
-        self.head = self.running = self.previous = Release()
+        self.head = self.running = self.previous = Release(is_strict=seed % 2 == 0)
         self.amounts, self.seen = Counter(), set()
 
     async def add(self, key, amount, *, must_work, caller=None):
@@ -83,9 +90,8 @@ class Application:
     async def deploy(self, new):
         old = self.running
         errors, warnings = await check(self.store, old.actor, new.actor)
-        unseen = [new.steps[one - 1].args for one in new.deleted - self.seen]
-        if any(before == after or kind is str for before, after, kind in unseen):
-            # The documented limit: this store has never run the step, and no rename shows it. The operator is warned.
+        if new.deleted - self.seen and not new.is_strict:
+            # The documented limit: this store has never seen the step. The operator is warned.
             assert errors or warnings, self.seed
             self.outcomes["warned"] += 1
             return

@@ -2,7 +2,8 @@
 
 import json
 import re
-from dataclasses import make_dataclass
+import sys
+from copy import deepcopy
 from decimal import Decimal
 
 import pytest
@@ -67,6 +68,7 @@ def overwrite(store, name, data):
     store.apply([Write(name, store.records[name].version, 0, data)])
 
 
+STRICT = {"strict_upgrades": True}
 GAPS = {
     "deleted hook": ([EUROS], purse(2, balance=Decimal), EUROS, 12.5),
     "deleted after a rollback": ([EUROS, CENTS], purse(2, balance=Decimal), EUROS, 12.5),
@@ -77,15 +79,21 @@ GAPS = {
     "second step": ([noted(3, {1: note, 2: double})], noted(3, {1: note}), noted(3, {1: note, 2: double}), 2500),
     "skipped release": (
         [],
-        purse(3, {2: note}, balance=Decimal),
+        purse(3, {2: note}, STRICT, balance=Decimal),
         purse(3, {1: to_euros, 2: note}, balance=Decimal),
         12.5,
     ),
-    "second rename": ([], purse(3, {1: rename}, net=int), purse(3, {1: rename, 2: rename_again}, net=int), 1250),
-    "late rename": ([], purse(3, {1: double}, total=int), purse(3, {1: double, 2: rename}, total=int), 2500),
+    "second rename": (
+        [],
+        purse(3, {1: rename}, STRICT, net=int),
+        purse(3, {1: rename, 2: rename_again}, net=int),
+        1250,
+    ),
+    "late rename": ([], purse(3, {1: double}, STRICT, total=int), purse(3, {1: double, 2: rename}, total=int), 2500),
     "off by one": ([], purse(2, {2: to_euros}, balance=Decimal), EUROS, 12.5),
-    "skipped rename": ([], purse(2, total=int), purse(2, {1: rename}, total=int), 1250),
-    "forgotten rename": ([], purse(2, {1: note}, total=int), purse(2, {1: rename}, total=int), 1250),
+    "skipped rename": ([], purse(2, None, STRICT, total=int), purse(2, {1: rename}, total=int), 1250),
+    "skipped unit": ([], purse(2, None, STRICT, balance=int), purse(2, {1: double}, balance=int), 2500),
+    "forgotten rename": ([], purse(2, {1: note}, STRICT, total=int), purse(2, {1: rename}, total=int), 1250),
 }
 
 
@@ -109,6 +117,11 @@ async def test_unconverted_record_fails_until_its_step_is_back(deploy, store, ea
     "releases",
     [
         [noted(2)],
+        [purse(3, balance=float)],
+        [noted(2, {1: note}), purse(3, {1: note}, balance=float, note=str)],
+        [purse(balance=int, fax=str), purse(2, balance=int, email=str)],
+        [noted(2, {1: deepcopy}), noted(2)],
+        [noted(2, {1: double}), noted(2, {1: lambda data: data["balance"] < 100 and double(data)})],
         [noted(2), noted(3, {1: note, 2: note}), noted(2)],
         [noted(2), noted(3, {2: note})],
         [purse(2, balance=Decimal), purse(3, {2: note}, balance=Decimal)],
@@ -122,18 +135,21 @@ async def test_record_that_needs_no_conversion_is_read(deploy, releases):
     assert await balance(await deploy(*releases), releases[-1]) == 1250
 
 
-async def test_step_for_a_nested_field_is_missed_although_another_changes_its_neighbour(actor_cluster):
-    def release(version, **steps):
-        each = {int(name[1]): lambda data, step=step: [*map(step, data["lines"])] for name, step in steps.items()}
-        return purse(version, each, lines=list[line])
+async def test_node_gives_the_hook_no_made_up_value(deploy):
+    def audit(data):
+        seen.append(f"{data['balance']}")
+        if data["balance"] != 1250:
+            sys.exit("an unknown amount")
 
-    line = make_dataclass("Line", [("balance", int), ("note", str)])
-    cluster = await actor_cluster(first := release(1))
-    await put(cluster, first, lines=[line(1, "")])
-    await cluster.restart(release(2, v1=double))
-    await cluster.restart(last := release(3, v1=note, v2=note))
-    with pytest.raises(InvocationFailed, match=r"state\.lines\.balance"):
-        await put(cluster, last)
+    seen, release = [], noted(2, {1: audit})
+    assert await balance(await deploy(release), release) == 1250
+    assert seen == ["1250"]
+
+
+@pytest.mark.parametrize("step", [note, lambda data: data["balance"] in {1, 2} and rename(data)])
+async def test_step_may_leave_a_field_that_replaces_another_to_its_default(deploy, step):
+    release = purse(2, {1: step}, total=int)
+    assert await run((await deploy(release)).actor(release), lambda self: self.state.total) is None
 
 
 async def test_record_that_returns_after_a_migration_fails_until_it_is_accepted(deploy, store):

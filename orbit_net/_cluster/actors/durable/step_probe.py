@@ -1,0 +1,73 @@
+"""Finds the fields that a step of ``upgrade_state`` uses, without giving it a value. No I/O.
+
+A hook may look values up, pass them on, or exit on an unknown one, so a node must not call it with made-up data. It
+gets placeholders instead, which it can copy and move. Any other use of one ends the call.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.schema import ActorSchema
+
+WHOLE: Final = "state"
+"""The path for a step whose effect is unknown."""
+
+
+class _Used(BaseException):
+    """Not an Exception, which a hook might take for an invalid value."""
+
+
+class _Placeholder:
+    def __init__(self, path: str) -> None:
+        self._path = path
+
+    def _use(self, *_: object) -> Any:
+        raise _Used(self._path)
+
+    def __deepcopy__(self, _: object) -> Self:
+        return self
+
+    __getattr__ = __getitem__ = __setitem__ = __delitem__ = __iter__ = __len__ = __contains__ = _use
+    __eq__ = __lt__ = __le__ = __gt__ = __ge__ = __hash__ = __str__ = __format__ = __index__ = __round__ = _use
+    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = __floordiv__ = __mod__ = _use
+    __class__: Any = property(_use)  # for isinstance()
+
+
+class Effect(NamedTuple):
+    """What a step does with the fields of the state.
+
+    Attributes:
+        paths: The fields that it uses, sets or removes. Empty if the hook has no such step.
+        needed: Those without which the class would get other values, unlike a default that is filled in.
+        is_complete: Whether the step ran to its end, and so uses no other field.
+    """
+
+    paths: set[str]
+    needed: set[str]
+    is_complete: bool
+
+
+def effect_of(schema: ActorSchema, version: int, sample: Any = None) -> Effect:
+    """Return the effect of the step from ``version`` on a state with the fields of ``sample``, if they are known."""
+    before = {name: _Placeholder(f"state.{name}") for name in sample} if isinstance(sample, dict) else {}
+    state = dict(before) or _Placeholder(WHOLE)
+    try:
+        after = schema.upgrade_step(state, version) if schema.has_hook else state
+        after = {} if after is state and not before else dict(after)
+        changed = {name for name in {*before, *after} if before.get(name, ...) is not after.get(name, ...)}
+    except _Used as used:
+        return Effect({*used.args}, {*used.args}, is_complete=False)
+    except (Exception, SystemExit):  # noqa: BLE001 - the hook may raise anything
+        return Effect({WHOLE}, {WHOLE}, is_complete=False)
+    needed = changed
+    with suppress(Exception, _Used):  # the state has no defaults, or a value has moved
+        defaults = schema.state.known({}) if changed else {}
+        needed = {
+            name
+            for name in changed
+            if after.get(name, ...) != defaults.get(name, ...) or (name in before and name in defaults)
+        }
+    return Effect({f"state.{name}" for name in changed}, {f"state.{name}" for name in needed}, is_complete=True)
