@@ -18,8 +18,8 @@ Cell = Callable[[Samples, str], str]
 _HEAD = """\
 # Benchmarks
 
-`make bench` generates this page from one run, and keeps the samples in `docs/bench/samples.json`.
-This run: {date}, Linux on {machine}; {versions}.
+`make bench` generates this page, each section from one run, and keeps the samples in `docs/bench/samples.json`.
+The last full run: {date}, Linux on {machine}; {versions}.
 
 Client and server are separate processes on one machine, joined by loopback TCP. After a warm-up, the compared cases
 take turns in {rounds} rounds of at least {seconds:g} s each. Figures are medians, and ratios are taken within each
