@@ -24,6 +24,11 @@ has_own_executor: Final[RunVar[bool]] = RunVar("has_own_executor", False)
 """Whether the running event loop and its default executor are those of the blocking API."""
 
 
+def run_lookup(function: Callable[[], Result]) -> Result:
+    """Call ``function()``. As the job of that executor, this marks a name lookup."""
+    return function()
+
+
 async def run_apart(function: Callable[[], Result]) -> Result:
     """Like :func:`run_blocking`, but never behind the application's jobs. A hung function does not delay the exit."""
     done, call_soon = anyio.Event(), loop_caller()

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_asyncio, running_loop
-from orbit_net._base.aio.threads import has_own_executor
+from orbit_net._base.aio.threads import has_own_executor, run_lookup
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 
 if TYPE_CHECKING:
@@ -198,6 +198,10 @@ class _LoopState:
             inner.restore()
 
 
+def _is_lookup(function: object) -> bool:
+    return function is run_lookup or function is socket.getaddrinfo
+
+
 class _Executor(ThreadPoolExecutor):
     """Runs name lookups and other jobs in threads that end as soon as no job is left.
 
@@ -220,7 +224,7 @@ class _Executor(ThreadPoolExecutor):
         future: Future[Any] = Future()
         with self._lock:
             # A lookup does not wait behind the jobs of interceptors and handlers.
-            is_lookup = function is socket.getaddrinfo
+            is_lookup = _is_lookup(function)
             self._jobs.insert(0 if is_lookup else len(self._jobs), (future, partial(function, *args, **options)))
             if self._workers >= (2 * _MAX_WORKERS if is_lookup else _MAX_WORKERS):
                 return future
@@ -237,7 +241,7 @@ class _Executor(ThreadPoolExecutor):
         while True:
             with self._lock:
                 is_extra = self._workers > _MAX_WORKERS
-                if not self._jobs or (is_extra and self._jobs[0][1].func is not socket.getaddrinfo):
+                if not self._jobs or (is_extra and not _is_lookup(self._jobs[0][1].func)):
                     self._workers -= 1
                     break
                 future, job = self._jobs.popleft()
@@ -249,7 +253,7 @@ class _Executor(ThreadPoolExecutor):
         self._helpers.discard(ident)
 
     def _run(self, job: partial[Any], ident: int) -> Any:
-        if job.func is not socket.getaddrinfo:
+        if not _is_lookup(job.func):
             self._helpers.discard(ident)
         try:
             return job()

@@ -14,7 +14,7 @@ from anyio.abc import SocketAttribute, SocketListener
 from anyio.streams.tls import TLSAttribute
 
 from orbit_net._base.aio.backend import has_custom_resolver, running_loop
-from orbit_net._base.aio.threads import has_own_executor, run_apart
+from orbit_net._base.aio.threads import has_own_executor, run_apart, run_lookup
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
@@ -197,7 +197,7 @@ async def _address_info(address: TcpAddress, keep: Callable[[list[TcpAddress]], 
 
     if has_own_executor.get():
         with suppress(RuntimeError):
-            return cast("Sequence[Any]", await running_loop().run_in_executor(None, ask))
+            return cast("Sequence[Any]", await running_loop().run_in_executor(None, run_lookup, ask))
     return await run_apart(ask)
 
 
