@@ -1,7 +1,9 @@
 """A workload that exercises all metrics: successful and failing calls, actors, transactions and Raft."""
 
+import time
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import anyio
 from grpclib.exceptions import GRPCError
@@ -19,6 +21,7 @@ from orbit_net.client import (
     WeightedRoundRobin,
 )
 from orbit_net.errors import OrbitError
+from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.load import LoadMetrics, OrcaService
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, current_call
@@ -28,6 +31,7 @@ from support.cluster import cluster, owned_by
 from support.delays import retrying
 from support.echo import Echo, EchoStub, RawCodec, running
 from support.fleet import fleet
+from support.load import burst
 from support.raftmembers import CONFIG
 from support.raftmembers import running as raft
 from support.txnet import account, bank, transfer
@@ -102,6 +106,29 @@ async def _strangers():
             async with await anyio.connect_tcp(host, int(port)):
                 await anyio.sleep(_PAUSE)
             load.report()
+
+
+async def _shedding():
+    async with Server([Echo()], codec=RawCodec(), interceptors=[ConcurrencyLimit(1)]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=RawCodec()) as channel, EchoStub(channel).chat():
+            while True:
+                await _attempt(EchoStub(channel).unary, b"x")
+                await anyio.sleep(_PAUSE)
+
+
+async def _queueing():
+    """Have calls wait behind handlers that hold the event loop."""
+
+    class Busy(Echo):
+        async def unary(self, request):
+            time.sleep(0.015)
+            return request
+
+    async with running(Busy()) as (_, _, stub):
+        while True:
+            await burst(partial(stub.unary, b""), 6)
+            await anyio.sleep(1)
 
 
 async def _balancing():
@@ -203,6 +230,8 @@ async def go_on():
             _calls,
             _connections,
             _strangers,
+            _shedding,
+            _queueing,
             _balancing,
             _actors,
             _durable_actors,

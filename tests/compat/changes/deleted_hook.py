@@ -33,4 +33,4 @@ asyncio.run(deploy_and_add(Decimal, "bob", 1, schema_version=2, upgrade_state=ho
 try:
     print(asyncio.run(deploy_and_add(Decimal, "ann", 0, schema_version=2)), "euros")
 except InvocationFailed as error:
-    print("refused" if "state.balance" in str(error) else error)
+    print("refused" if "lacks a conversion" in str(error) else error)
