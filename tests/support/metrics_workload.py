@@ -111,7 +111,8 @@ async def _strangers():
 async def _shedding():
     async with Server([Echo()], codec=RawCodec(), interceptors=[ConcurrencyLimit(1)]) as server:
         [target] = await server.listen("127.0.0.1:0")
-        async with Channel(target, codec=RawCodec()) as channel, EchoStub(channel).chat():
+        async with Channel(target, codec=RawCodec()) as channel, EchoStub(channel).chat() as holder:
+            await holder.recv_initial_metadata()
             while True:
                 await _attempt(EchoStub(channel).unary, b"x")
                 await anyio.sleep(_PAUSE)

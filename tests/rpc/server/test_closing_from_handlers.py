@@ -1,6 +1,7 @@
 """A Shutdown method closes or drains its own server."""
 
 import asyncio
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -201,7 +202,8 @@ async def test_grace_period_ends_a_handler_that_awaits_the_drain_in_another_task
     async with virtual_time(), in_memory(admin, hang=100) as (server, _, stub):
         await outcome(lambda: stub.unary(b"stop", timeout=8), replies)
         await server.wait_closed()
-    assert replies == [b"stop" if how in (directly, shielded) else Status.UNAVAILABLE]
+    is_own_task = how in (directly, shielded) or (how is with_wait_for and sys.version_info >= (3, 12))
+    assert replies == [b"stop" if is_own_task else Status.UNAVAILABLE]
     assert ("handler's own task" in caplog.text) == (replies != [b"stop"])
 
 
