@@ -6,6 +6,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from orbit_net._base.aio.gather import gather
+from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.durable.deployment import Check, Deployed
 from orbit_net._cluster.actors.durable.editable import from_editable
 from orbit_net._cluster.actors.durable.schema import ActorSchema
@@ -52,7 +53,7 @@ async def check_cluster(stub: StateServiceStub, schemas: Mapping[str, ActorSchem
 async def _facts(stub: StateServiceStub, name: str) -> Any:
     """Return the facts about a type, or None if the node runs 0.4.0 or cannot read the type's schemas."""
     try:
-        return json.loads((await stub.check_schema(CheckSchemaRequest(type=name))).deployed or "null")
+        return read_json((await stub.check_schema(CheckSchemaRequest(type=name))).deployed or "null")
     except RpcError as error:
         if error.status is not Status.INVALID_ARGUMENT:
             raise
@@ -77,7 +78,7 @@ async def _read_states(stub: StateServiceStub, name: str, deployed: Deployed, li
     request, size = ListActorsRequest(type=name, page_size=min(_PAGE, limit + 1)), 0
 
     async def read(actor: str) -> None:
-        shown = json.loads((await stub.get_state(GetStateRequest(id=actor))).json)
+        shown = read_json((await stub.get_state(GetStateRequest(id=actor))).json)
         # A damaged record has no state here. It fails with any class, so it does not count against these.
         states[actor] = shown.get("schema", 0), from_editable(shown.get("state"))
 

@@ -129,6 +129,7 @@ class TestInVirtualTime:
         """Trio runs what is ready in an order of chance, unless it is asked not to."""
         monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
         monkeypatch.setattr("trio._core._run._r", Random(SEED))
+        monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", anyio.current_time)
 
     async def run(self, services, config, calls, random, *, rate):
         """Return the seconds of each call, and the channel's tally when everything has settled."""

@@ -16,6 +16,7 @@ from anyio._backends._asyncio import CancelScope
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.user_errors import raised_by
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.raft.storage_writer import WriterThread
 
 __all__ = ["environment"]
@@ -101,6 +102,7 @@ def environment(world):
         mock.patch.object(CancelScope, "__init__", enter),
         mock.patch.object(time, "time", wall),
         mock.patch.object(time, "time_ns", nanoseconds),
+        mock.patch.object(stopwatch, "now", lambda: world.now),
         mock.patch.object(to_thread, "run_sync", run_sync),
         mock.patch.object(from_thread, "run_sync", from_thread_run_sync),
         mock.patch.object(WriterThread, "call", call),
