@@ -71,3 +71,9 @@ def site(tmp_path_factory):
     from support.certificates import Site
 
     return Site(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture
+def unpaced(monkeypatch):
+    """Stop the pacer's clock, so that counts of calls and writes do not depend on the machine's speed."""
+    monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", float)

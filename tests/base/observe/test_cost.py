@@ -10,8 +10,7 @@ from orbit_net.observe import CallEnded, observe
 from orbit_net.telemetry import Metrics
 from support.memory import in_memory
 
-# In real time, the pacer yields more or less often with the speed of the machine.
-pytestmark = [pytest.mark.anyio, pytest.mark.cpython, pytest.mark.slow, pytest.mark.usefixtures("virtual_time")]
+pytestmark = [pytest.mark.anyio, pytest.mark.cpython, pytest.mark.slow, pytest.mark.usefixtures("unpaced")]
 
 ROUNDS = 40
 MODULES = {"call_stats.py", "meter.py"}

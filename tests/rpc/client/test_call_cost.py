@@ -12,7 +12,7 @@ from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("unpaced")]
 
 ROUNDS = 40
 MUCH = [(f"x-constant-{number}", f"value {number}") for number in range(50)]

@@ -48,6 +48,9 @@ class _Scopes(dict):
 def environment(world):
     """Patch the sources of nondeterminism to use ``world``."""
 
+    def now():
+        return world.now
+
     def nanoseconds():
         return int(wall() * 1e9)
 
@@ -102,7 +105,8 @@ def environment(world):
         mock.patch.object(CancelScope, "__init__", enter),
         mock.patch.object(time, "time", wall),
         mock.patch.object(time, "time_ns", nanoseconds),
-        mock.patch.object(stopwatch, "now", lambda: world.now),
+        mock.patch.object(stopwatch, "now", now),
+        mock.patch.multiple("orbit_net._rpc.transport.freeze", time=now, monotonic=now),
         mock.patch.object(to_thread, "run_sync", run_sync),
         mock.patch.object(from_thread, "run_sync", from_thread_run_sync),
         mock.patch.object(WriterThread, "call", call),
