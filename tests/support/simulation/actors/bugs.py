@@ -95,7 +95,7 @@ BUGS = {
     "a method that may have run is asked again": Bug(
         invoker, "_outcome", "if idempotent and isinstance(error", "if isinstance(error"
     ),
-    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=8),
+    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=9),
     "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:", seed=5),
     "a repeated invocation is called not carried out": Bug(
         Invoker, "invoke", "may_have_run = may_have_run or pending.may_have_run", "pass"
