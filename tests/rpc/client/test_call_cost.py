@@ -73,7 +73,7 @@ async def passing(call, proceed):
 @pytest.mark.slow
 @pytest.mark.cpython
 async def test_pass_through_interceptor_adds_few_function_calls_to_an_rpc():
-    """On a server it is itself and the chain; on a client there is the scope that holds its deadline."""
+    """A server also notes the handler's task and checks the deadline; a client has a scope for its deadline."""
     async with in_memory() as (_, _, stub):
         plain = await functions(stub)
     async with in_memory(server_interceptors=[passing]) as (_, _, stub):
@@ -81,7 +81,7 @@ async def test_pass_through_interceptor_adds_few_function_calls_to_an_rpc():
     async with in_memory(interceptors=[passing]) as (_, _, stub):
         client = await functions(stub)
     print(plain, server, client)
-    assert server - plain < 8  # the timers of 100 calls fire now and then
+    assert server - plain < 13  # the timers of 100 calls fire now and then
     assert client - plain < 70
 
 
