@@ -300,6 +300,7 @@ async def test_idle_actors_are_deactivated_in_small_batches():
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("unpaced")
 async def test_drain_deactivates_actors_in_small_batches():
     async with ActorServer() as actors:
         actors.register(Sleeper)

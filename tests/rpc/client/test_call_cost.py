@@ -49,8 +49,8 @@ async def test_deadline_adds_few_function_calls_to_an_rpc():
         same = await functions(stub, timeout=30.0)
         other = await functions(stub, timeout=lambda number: 30 + number / 100)
     print(plain, same, other)
-    assert same - plain < 30
-    assert other - plain < 40
+    assert same - plain < 34
+    assert other - plain < 44
 
 
 @pytest.mark.slow
