@@ -189,6 +189,8 @@ class Invoker:
     ) -> None:
         """Raise the final error if another attempt, answered at ``earliest`` at best, would be pointless."""
         if not self._running:
+            if may_have_run and not isinstance(last, ConnectionLost):  # only the last attempt was refused
+                raise ConnectionLost(f"the node has stopped; the invocation may have been executed: {last}") from last
             try:
                 raise last or ConfigurationError(f"the node {self.node_id} is not running: use it inside 'async with'")
             finally:
