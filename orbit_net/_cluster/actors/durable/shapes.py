@@ -76,7 +76,8 @@ def interface_of(schema: ActorSchema) -> Interface:
     for base in schema.actor_class.__mro__:
         for name, one in vars(base).items():
             code = getattr(inspect.unwrap(one), "__code__", None) if inspect.isfunction(one) else None
-            if code is not None and name != "set_reminder" and "set_reminder" in (names := _names_in(code)):
+            # PyPy's built-in methods are functions with another kind of code.
+            if isinstance(code, CodeType) and name != "set_reminder" and "set_reminder" in (names := _names_in(code)):
                 reminders |= methods.keys() & names or methods.keys()
     public = {name: one for name, one in methods.items() if not name.startswith("_")}
     return {
