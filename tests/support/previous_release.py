@@ -94,6 +94,9 @@ def main():
         if not tests and not examples:
             parser.error(f"{given.release} has no public tests in {' '.join(given.paths)}")
         failed = failures(tree, tests, "--tier=quick", *workers) | failures(tree, examples, *workers)
+        # These compare the whole text of a timeout of 30 ms, which is longer if a stall has delayed the connection.
+        if timed := {name for name in failed if covers("tests/rpc/client/test_deadlines.py", name)}:
+            failed = (failed - timed) | failures(tree, sorted(timed))
     found = problems(failed, accepted)
     print(*found, f"{given.release}: {len(failed)} failures, {len(found)} differences from {ACCEPTED.name}", sep="\n")
     return bool(found)

@@ -55,7 +55,7 @@ class Sleeping(Echo):
 
 def is_late(raised):
     """Whether this is the error of a deadline."""
-    return raised.value.status is Status.DEADLINE_EXCEEDED and raised.value.message == "Deadline exceeded"
+    return raised.value.status is Status.DEADLINE_EXCEEDED and raised.value.message.startswith("Deadline exceeded")
 
 
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "chat"])
