@@ -52,7 +52,7 @@ _ROUNDS: Final = (*[Lane.STARTED] * 3, Lane.BACKGROUND, *[Lane.STARTED] * 2, Lan
 
 
 class Profile:
-    """What one method has cost recently, and how much of its timeout a call must have left when it starts.
+    """The recent cost of one method, and the deadline margin that a call needs to start.
 
     Threads may share it: a lost update only delays the adaptation.
 

@@ -98,7 +98,7 @@ MAX_SILENCE: Final = 30.0
 
 
 class ExitRule(NamedTuple):
-    """How long a call that the application has left waits for its status, before it is cancelled.
+    """The timeouts for the status of an abandoned call, after which it is cancelled.
 
     Attributes:
         timeout: The seconds in all, unless the call has a deadline.

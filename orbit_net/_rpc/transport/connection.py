@@ -532,7 +532,7 @@ class Connection:
 
     @property
     def _delivered_at(self) -> float:
-        """When the peer was last seen to take our data, by its credit or by TCP."""
+        """The time of the last send progress, by flow-control credit or TCP acknowledgement."""
         return max(self.wire.guard.credited_at, -inf if self._timers is None else self._timers.delivery.moved_at)
 
     def _has_transfer(self, since: float) -> bool:

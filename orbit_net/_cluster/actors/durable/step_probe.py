@@ -37,7 +37,7 @@ class _Placeholder:
 
 
 class Effect(NamedTuple):
-    """What a step does with the fields of the state.
+    """The effect of a step on the fields of the state.
 
     Attributes:
         paths: The fields that it uses, sets or removes. Empty if the hook has no such step.
