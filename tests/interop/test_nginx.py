@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import subprocess
 
 import anyio
@@ -29,7 +31,7 @@ CALLERS, DRAINS, BETWEEN = 8, 6, 60
 
 CONFIG = """
 daemon off;
-worker_processes 1;
+master_process off;
 pid {root}/pid;
 error_log {root}/error.log warn;
 events {{ worker_connections 512; }}
@@ -66,6 +68,7 @@ class Place:
     def __init__(self):
         self.address = "127.0.0.1:0"
         self.begun = 0
+        self.server = None
         self.go = anyio.Event()
 
     async def run(self, *, task_status):
@@ -73,12 +76,29 @@ class Place:
         while True:
             async with Server([Echo()], codec=RawCodec()) as server:
                 [self.address] = await listen_again(server, self.address)
+                self.server = server
                 self.begun += 1
                 if self.begun == 1:
                     task_status.started()
                 await self.go.wait()
                 self.go = anyio.Event()
                 await server.drain()
+
+    async def start_drain(self, nginx):
+        """Pause nginx until the listening socket has closed.
+
+        The kernel resets a connection that completes between the last accept() and close(), and nginx cannot repeat a
+        request that it has sent there. Connections that are queued by then must be served.
+        """
+        acceptor = self.server._acceptor
+        os.kill(nginx.pid, signal.SIGSTOP)
+        try:
+            os.waitpid(nginx.pid, os.WUNTRACED)
+            self.go.set()
+            while acceptor.listening:
+                await anyio.lowlevel.checkpoint()
+        finally:
+            os.kill(nginx.pid, signal.SIGCONT)
 
 
 @pytest.mark.parametrize("keepalive", [1, 16])
@@ -93,7 +113,7 @@ async def test_no_call_through_nginx_fails_while_its_backends_drain_in_turn(keep
         nginx = subprocess.Popen([NGINX, "-p", str(tmp_path), "-c", str(config)], stderr=subprocess.DEVNULL)
         try:
             async with Channel(f"127.0.0.1:{port}", codec=RawCodec(), settings=QUICK) as channel:
-                await drain_in_turn(channel, places)
+                await drain_in_turn(channel, places, nginx)
         except BaseException:
             print((tmp_path / "error.log").read_text())  # what nginx saw
             raise
@@ -103,7 +123,7 @@ async def test_no_call_through_nginx_fails_while_its_backends_drain_in_turn(keep
         tasks.cancel_scope.cancel()
 
 
-async def drain_in_turn(channel, places):
+async def drain_in_turn(channel, places, nginx):
     """Call all the time while the servers are replaced; any call that fails fails the test."""
     stub, answered = EchoStub(channel), 0
     assert await stub.having(wait_for_ready=True).unary(b"x") == b"x"
@@ -122,7 +142,7 @@ async def drain_in_turn(channel, places):
             while answered < due:
                 await anyio.lowlevel.checkpoint()
             place, begun = places[number % 2], places[number % 2].begun
-            place.go.set()
+            await place.start_drain(nginx)
             while place.begun == begun:
                 await anyio.sleep(0.001)
         tasks.cancel_scope.cancel()
