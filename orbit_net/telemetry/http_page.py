@@ -59,6 +59,7 @@ class HttpPage(Openable):
 
     async def open(self) -> Self:
         """Start serving. Raises :class:`ConfigurationError` if the address cannot be bound."""
+        self._bind_loop()
         self._tasks.check_new()
         listeners, targets = await listen(self._where)
         await self._tasks.open()

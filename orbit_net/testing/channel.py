@@ -97,6 +97,7 @@ class ChannelFor(Openable):
 
     async def open(self) -> Channel:
         """Open the server and the channel, and return the channel."""
+        self._bind_loop()
         self._tasks.check_new()
         self.connector = MemoryConnector(self._tasks, self.server.serve_stream, wrap=self._wrap)
         channel = self._channel = Channel(_TARGET, connector=self.connector, **self._options)

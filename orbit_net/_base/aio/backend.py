@@ -7,12 +7,14 @@ from here once instead. The private names used here are listed in ``tests/suppor
 from __future__ import annotations
 
 import inspect
+import logging
 import signal
 import sys
 import threading
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache, partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
@@ -20,6 +22,11 @@ import anyio.lowlevel
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
+
+try:
+    from sniffio import thread_local as _library
+except ImportError:  # trio needs it, so only asyncio can run
+    _library = SimpleNamespace(name=None)  # type: ignore[assignment]
 
 
 @cache
@@ -180,6 +187,7 @@ class EventLoop:
     """One event loop, asyncio's or trio's, and its native primitives. See :func:`current_backend`."""
 
     __slots__ = (
+        "_is_trio",
         "_loop",
         "_running",
         "asyncio_task",
@@ -194,6 +202,7 @@ class EventLoop:
 
     def __init__(self) -> None:
         loop = self._loop = running_loop()
+        self._is_trio = not _is_asyncio(loop)
         if _is_asyncio(loop):
             self._running = _asyncio_loop_getter()  # a C function; every call uses it
         else:
@@ -211,8 +220,23 @@ class EventLoop:
         self.spawn = spawner(loop)
 
     def is_here(self) -> bool:
-        """Return whether this event loop is running in the current thread."""
-        return self._running() is self._loop
+        """Return whether this event loop runs the current task or callback."""
+        # A trio guest run shares the thread of its asyncio host.
+        return self._running() is self._loop and (_library.name == "trio") is self._is_trio
+
+    def hand_over(self, function: Callable[[], object]) -> bool:
+        """If this event loop is running and the caller is outside it, schedule ``function()`` and return True."""
+        if self.is_here() or not (self._is_trio or self._loop.is_running()):
+            return False
+        try:
+            self.call_soon(self._call_in_task, function)
+        except RuntimeError:  # it has closed
+            return False
+        return True
+
+    def _call_in_task(self, function: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # trio's main task has ended
+            self.spawn(_call_logged, function)  # anyio needs a task. This one ends in its first step.
 
     def is_elsewhere(self) -> bool:
         """Return whether a different event loop is running in the current thread."""
@@ -241,6 +265,13 @@ class EventLoop:
         except RuntimeError:  # trio's RunFinishedError
             return True
         return False
+
+
+async def _call_logged(function: Callable[[], object]) -> None:
+    try:
+        function()
+    except Exception:
+        logging.getLogger("orbit_net").exception("an operation that another thread requested failed")
 
 
 class _LastBackend(threading.local):
@@ -296,22 +327,43 @@ def any_loop_runs() -> bool:
 def spawner(loop: Any = None) -> Callable[..., object]:
     """Return a function that runs ``task(*args)`` in the background on ``loop`` (default: the running loop).
 
-    The task has no parent and inherits the caller's context. Keep the returned handle while the task runs. The task
-    must raise nothing but its cancellation.
+    The task has no parent, inherits the caller's context, and takes an optional ``name``. It never runs before the
+    function returns, whatever the host's task factory. Keep the returned handle while the task runs. The task must
+    raise nothing but its cancellation.
     """
     loop = loop or running_loop()
     if _is_asyncio(loop):
 
-        def create(task: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> object:
-            return loop.create_task(task(*args))
+        def create(task: Callable[..., Coroutine[Any, Any, None]], *args: Any, name: str = "") -> object:
+            if loop.get_task_factory() is None:
+                return loop.create_task(task(*args), name=name or task_name(task))
+            created: list[bool] = []
+            handle = loop.create_task(_run_once_created(created, task, args))  # a factory may accept no name
+            created.append(True)
+            if hasattr(handle, "set_name"):
+                handle.set_name(name or task_name(task))
+            return handle
 
         return create
     spawn = trio_module().lowlevel.spawn_system_task
 
-    def spawn_with_context(task: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> object:
-        return spawn(task, *args, context=copy_context())
+    def spawn_with_context(task: Callable[..., Coroutine[Any, Any, None]], *args: Any, name: str = "") -> object:
+        return spawn(task, *args, name=name or task_name(task), context=copy_context())
 
     return spawn_with_context
+
+
+async def _run_once_created(
+    created: list[bool], task: Callable[..., Coroutine[Any, Any, None]], args: tuple[Any, ...]
+) -> None:
+    if not created:  # an eager task
+        await asyncio_module().sleep(0)
+    await task(*args)
+
+
+def task_name(task: Callable[..., object]) -> str:
+    """Return the name of the task that runs this function, such as ``orbit_net.Channel.run``."""
+    return f"orbit_net.{getattr(task.func if type(task) is partial else task, '__qualname__', 'task')}"
 
 
 def is_loop_shutdown(error: BaseException) -> bool:

@@ -7,12 +7,15 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.closing import BackgroundClose
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
     from types import TracebackType
+
+    from orbit_net._base.aio.backend import EventLoop
 
 
 class Openable:
@@ -24,6 +27,18 @@ class Openable:
     """
 
     __slots__ = ()
+    _opened_on: EventLoop | None = None
+
+    def _bind_loop(self) -> None:
+        """Record the event loop, in :meth:`open`."""
+        if self._opened_on is None or self._opened_on.has_ended():
+            self._opened_on = current_backend()  # type: ignore[misc]  # the subclasses that call this have a dict
+
+    def _check_loop(self, kind: str) -> None:
+        """Raise :class:`ConfigurationError` in another event loop, unless the resource's own has closed."""
+        home = self._opened_on
+        if home is not None and home.is_elsewhere() and not home.has_ended():
+            raise opened_elsewhere(kind)
 
     async def open(self) -> Any:
         """Open the resource and return what ``async with`` yields. Raises :class:`ConfigurationError` if repeated."""
@@ -39,10 +54,12 @@ class Openable:
         raise NotImplementedError
 
     def close(self) -> None:
-        """Start closing from synchronous code, such as a callback or a signal handler. Does not wait.
+        """Start closing from synchronous code, such as a callback, a signal handler or another thread. Does not wait.
 
         Errors are logged, and :meth:`aclose` waits for completion. No effect without a running event loop.
         """
+        if self._opened_on is not None and self._opened_on.hand_over(self.close):
+            return
         with suppress(RuntimeError):
             BackgroundClose(self.aclose)
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from contextvars import Context, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, Self
 
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import block_of_this_task, current_backend
+from orbit_net._base.aio.backend import block_of_this_task, current_backend, task_name
 from orbit_net._base.aio.closing import Caller, run_close
 from orbit_net._base.aio.lifecycle import Openable, detach_from_root, entered_twice, opened_elsewhere, root_of
 from orbit_net._base.aio.user_errors import reraise_fatal, task_scope
@@ -25,6 +26,7 @@ __all__ = [
     "TaskOwner",
     "Tasks",
     "entered_twice",
+    "start_shared",
 ]
 
 
@@ -35,6 +37,14 @@ class Tasks(Protocol):
         """Run ``task(*args)`` soon. Does not block."""
 
 
+def start_shared(tasks: Tasks, task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> None:
+    """Start a task that outlives the call that needs it, such as a connection's, without that call's context.
+
+    It gets the context variables with which its :class:`TaskOwner` was opened, and none in a plain task group.
+    """
+    (tasks.context.copy() if isinstance(tasks, TaskOwner) else Context()).run(tasks.start_soon, task, *args)
+
+
 class TaskOwner(Openable):
     """The background tasks of one resource. Unlike a task group, it is not tied to the task that opens it.
 
@@ -42,7 +52,8 @@ class TaskOwner(Openable):
     then closes gracefully, and the block raises that exception, once and unwrapped. Without a block, :meth:`close`
     raises it. ``kind`` names the resource in errors: "a server".
 
-    Any task may call any method. A new task inherits the context of the task that starts it.
+    Any task may call any method. A new task inherits the context of the task that starts it; see
+    :func:`start_shared`.
     """
 
     __slots__ = (
@@ -61,10 +72,12 @@ class TaskOwner(Openable):
         "_spawn",
         "_stopping",
         "_tasks",
+        "context",
     )
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
+        self.context = Context()
         self._backend: EventLoop | None = None
         self._root: RootResource | None = None
         self._block: Block | None = None
@@ -120,7 +133,7 @@ class TaskOwner(Openable):
         self.check_new()
         here = self._backend = current_backend()
         self._spawn, self._new_scope = here.spawn, here.new_scope
-        self._root = root_of(self._kind)
+        self._root, self.context = root_of(self._kind), copy_context()
         if self._root.entered:
             self._block = block_of_this_task()
         self._opened = self._running = True
@@ -131,8 +144,15 @@ class TaskOwner(Openable):
         await self.close()
 
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> None:
-        """Run ``task(*args)`` until it ends or the owner is closed. Does not block."""
-        self._start(task, args)
+        """Run ``task(*args)`` until it ends or the owner is closed. Does not block. Works in a plain thread too."""
+        home = self._backend
+        if (
+            home is None
+            or home.is_here()
+            or home.is_elsewhere()
+            or not home.hand_over(partial(self.start_soon, task, *args))
+        ):
+            self._start(task, args, task_name(task))
 
     def start_with_fallback(
         self, task: Callable[..., Coroutine[Any, Any, Any]], fallback: Callable[..., object], *args: Any
@@ -141,29 +161,23 @@ class TaskOwner(Openable):
 
         Return the task's outermost cancel scope.
         """
-        return self._start(task, args, fallback)
+        return self._start(task, args, "orbit_net.handler", fallback)
 
     def _start(
         self,
         task: Callable[..., Coroutine[Any, Any, Any]],
         args: tuple[Any, ...],
+        name: str,
         fallback: Callable[..., object] | None = None,
     ) -> anyio.CancelScope:
         self.check_home()
         scope = self._new_scope()
         if self._stopping:
             scope.cancel()
-        self._tasks[scope] = None
-        try:
-            started = self._spawn(self._run, scope, task, args)
-        except BaseException:
-            del self._tasks[scope]  # or close() would wait for it forever
-            raise
-        if scope in self._tasks:  # an eager asyncio task may have finished already
-            self._tasks[scope] = started
-            if hasattr(started, "add_done_callback"):
-                # At shutdown asyncio cancels tasks that have not started, without running their finally blocks.
-                started.add_done_callback(partial(self._never_ran, scope, fallback, args))
+        started = self._tasks[scope] = self._spawn(self._run, scope, task, args, name=name)
+        if hasattr(started, "add_done_callback"):
+            # At shutdown asyncio cancels tasks that have not started, without running their finally blocks.
+            started.add_done_callback(partial(self._never_ran, scope, fallback, args))
         return scope
 
     async def _run(
@@ -203,7 +217,7 @@ class TaskOwner(Openable):
         propagate.
         """
         begun = _StartStatus()
-        scope = self._start(self._begin, (begun, task, args))
+        scope = self._start(self._begin, (begun, task, args), task_name(task))
         try:
             return await begun.wait()
         except BaseException:
@@ -244,6 +258,10 @@ class TaskOwner(Openable):
             function()
         else:
             self._backend.call(function)
+
+    def hand_over(self, function: Callable[[], object]) -> bool:
+        """If the caller is outside the owner's running event loop, schedule ``function()`` there and return True."""
+        return self._backend is not None and self._backend.hand_over(function)
 
     def interrupt(self, error: BaseException) -> None:
         """Cancel the user's block and make it raise ``error``. Only the first error counts. Does not block."""
@@ -320,7 +338,7 @@ class TaskOwner(Openable):
         for scope in list(self._tasks):
             scope.cancel()
         await self._all_ended()
-        self._spawn = _closed
+        self._spawn, self.context = _closed, Context()
 
     async def _all_ended(self) -> None:
         """Wait until all tasks have ended, shielded from cancellation."""
@@ -413,5 +431,5 @@ class _StartStatus:
         return self._value
 
 
-def _closed(*_: object) -> object:
+def _closed(*_: object, name: str = "") -> object:
     raise RuntimeError("cannot start a background task: the object that would run it is not open")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict, deque
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -206,6 +207,7 @@ class ActorServer(Openable):
 
     async def open(self) -> Self:
         """Start accepting actor invocations."""
+        self._bind_loop()
         await self._tasks.open()
         self._tasks.start_soon(self._sweep)
         self._tasks.start_soon(self._watch_turns)
@@ -213,6 +215,7 @@ class ActorServer(Openable):
 
     async def aclose(self) -> None:
         """Cancel all actors immediately, and fail the invocations that have not started."""
+        self._check_loop("an actor server")
         await run_close(self._aclose, self._caller() or self._tasks.caller())
 
     def _caller(self, grace: float = 30.0) -> Caller | None:
@@ -236,6 +239,7 @@ class ActorServer(Openable):
 
         In an actor's method or hook, this only starts the drain: other actors may be waiting for that one.
         """
+        self._tasks.check_home()
         await run_close(self._drain, self._caller())
 
     async def _drain(self) -> None:
@@ -249,6 +253,8 @@ class ActorServer(Openable):
 
         If the node has lost the membership lease under which an actor runs, its queued invocations do not run here.
         """
+        if self._tasks.hand_over(self.deactivate_all):
+            return
         # Close busy actors now, since they may have lost their lease. The sweep closes the idle ones in batches.
         for activation in self._activations.values():
             if activation.quiet_since is None:
@@ -258,6 +264,8 @@ class ActorServer(Openable):
 
     def deactivate(self, reference: AddressableReference) -> None:
         """Start deactivating one actor once its mailbox is empty. Does nothing if it is not active."""
+        if self._tasks.hand_over(partial(self.deactivate, reference)):
+            return
         activation = self._activations.get(reference)
         if activation is not None:
             activation.close()
@@ -336,6 +344,7 @@ class ActorServer(Openable):
         Queued invocations do not run here; they are routed again once their actor is deactivated. Methods that still
         run after ``grace`` seconds are cancelled, and the actor's ``on_deactivate`` hook then runs as usual.
         """
+        self._tasks.check_home()
         for activation in self._activations.values():
             activation.defer_queued()
         with anyio.move_on_after(grace):
@@ -406,9 +415,15 @@ class ActorServer(Openable):
         self._activations[reference] = activation
         if client is not None:
             self._quota.enter(client, activation)
+        if self.settings.inherit_context:
+            self._start_activation(activation, client)
+        else:
+            self._tasks.context.copy().run(self._start_activation, activation, client)
+        return activation
+
+    def _start_activation(self, activation: Activation, client: str | None) -> None:
         with free():  # the actor outlives the call that activates it
             self._tasks.start_soon(self._run_activation, activation, client)
-        return activation
 
     async def _run_activation(self, activation: Activation, client: str | None) -> None:
         try:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.actors.chain import free
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net.errors import ConfigurationError, RpcError
@@ -177,7 +178,7 @@ class Departures:
         elif node_id not in self._away and not self._directory.leased and self._directory.knows(node_id):
             self._away[node_id] = anyio.Event()
             with free():  # the caller may be an invocation
-                self._tasks.start_soon(self._ask_until_back, node_id, self._away[node_id])
+                start_shared(self._tasks, self._ask_until_back, node_id, self._away[node_id])
 
     async def _ask_until_back(self, node_id: NodeId, back: anyio.Event) -> None:
         for attempt in count(1):

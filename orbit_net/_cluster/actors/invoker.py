@@ -109,6 +109,8 @@ class Invoker:
         self, invocation: Invocation, *, timeout: float | None, idempotent: bool, via: Sequence[NodeId]
     ) -> str:
         """Return the result as JSON; see :meth:`ActorNode.invoke`."""
+        if self._running:
+            self._links.timers.check_home("a node or cluster client")
         refusal = oversize(invocation, self.settings.max_message)
         if refusal is not None:
             raise refusal

@@ -373,6 +373,8 @@ class Link(Openable):
 
     def close(self) -> None:
         """Fail the pending actor invocations to the peer node, and accept no more. Does not wait."""
+        if self._tasks.hand_over(self.close):
+            return
         self._end_all()
         if self._scope is not None:
             self._scope.cancel()
@@ -523,6 +525,8 @@ class Link(Openable):
             attempts: The count of earlier deliveries.
             lease: The ID of the target node's membership lease, or 0 if it is unknown.
         """
+        if self._own_timers:
+            self._tasks.check_home()
         message, event = self._message(content, target, attempts), self._timers.new_wakeup()
         pending = AwaitedInvocation(message, event, idempotent=idempotent, until=until)
         pending.lease = lease

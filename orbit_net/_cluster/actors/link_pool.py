@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.handshake import Strangers
 from orbit_net._cluster.actors.link import Link
@@ -85,7 +86,7 @@ class LinkPool:
         )
         self._links[node_id] = new
         with free():  # a link outlives the call that opens it
-            self._tasks.start_soon(new.run)
+            start_shared(self._tasks, new.run)
         if link is not None:
             link.retire()
         return new

@@ -264,6 +264,7 @@ class ActorNode(Openable):
             actor_type: The type name or class, which no node has to host.
             prefix: Unless it is empty, only string keys that start with it are returned.
         """
+        self._check_loop("a node")
         if self.store is None:
             raise ConfigurationError(f"cannot list actors: the node {self.node_id} has no state store")
         name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
@@ -276,6 +277,7 @@ class ActorNode(Openable):
 
         Raises :class:`ConfigurationError` if the node is reopened, or if a class would silently change stored state.
         """
+        self._bind_loop()
         if self._registry is not None:
             self._registry.check()
             if self._checks_shapes:
@@ -297,6 +299,7 @@ class ActorNode(Openable):
 
     async def aclose(self) -> None:
         """Stop immediately: pending invocations fail and actors are cancelled. See :meth:`drain`."""
+        self._check_loop("a node")
         await run_close(self._aclose, self._caller() or self.actors._tasks.caller() or self._tasks.caller())  # noqa: SLF001
 
     def _caller(self) -> Caller | None:
@@ -329,6 +332,7 @@ class ActorNode(Openable):
         Invocations that this node has sent continue. If the call is cancelled, the node's status stays DRAINING.
         In a method or hook of one of the node's actors, this only starts the drain.
         """
+        self._check_loop("a node")
         await run_close(self._drain, self._caller())
 
     async def _drain(self) -> None:
@@ -345,6 +349,8 @@ class ActorNode(Openable):
         await self.announce()
 
     def _node_changed(self, node_id: NodeId, status: NodeStatus) -> None:
+        if self._tasks.hand_over(partial(self._node_changed, node_id, status)):
+            return
         if node_id == self.node_id:
             if status is NodeStatus.STOPPED:
                 # The lease is gone, so another node may own the actors from now on.

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Self
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.tasks import Openable, TaskOwner, start_shared
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.channel_factory import ChannelFactory
@@ -52,7 +52,7 @@ class CallChannels(Openable):
         if found is None:
             found = self._channels[address] = (self._factory.make(address), anyio.CancelScope())
             found[0].attach(self._tasks)
-            self._tasks.start_soon(self._run, *found)
+            start_shared(self._tasks, self._run, *found)
         return found[0]
 
     @staticmethod

@@ -164,6 +164,7 @@ class ClusterClient(Openable):
 
     async def open(self) -> Self:
         """Start connecting in the background. Invocations wait for a connection, until their timeout."""
+        self._bind_loop()
         await self._node.open()
         return self
 

@@ -246,6 +246,7 @@ class OrbitNode(Openable):
 
         Raises :class:`ConfigurationError` or :class:`StorageError` if the node cannot start.
         """
+        self._bind_loop()
         self._tasks.check_new()
         try:
             with opening("a node"):
@@ -340,6 +341,7 @@ class OrbitNode(Openable):
 
     async def aclose(self) -> None:
         """Stop the node immediately. Call :meth:`drain` first for a graceful shutdown."""
+        self._check_loop("a node")
         raft_task = None if self.raft is None else self.raft._tasks.caller()  # noqa: SLF001 - runs event handlers
         await run_close(self._aclose, self._caller() or raft_task or self._tasks.caller())
 
@@ -415,6 +417,8 @@ class OrbitNode(Openable):
 
     def leave(self) -> None:
         """Start a graceful shutdown and return without waiting. Later calls have no effect."""
+        if self._tasks.hand_over(self.leave):
+            return
         if self.stage in (Stage.STARTING, Stage.SERVING) and self._tasks.running:
             self._readiness.enter(Stage.LEAVING)
             if self._joining is not None:

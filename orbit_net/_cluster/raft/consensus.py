@@ -146,11 +146,13 @@ class RaftConsensus(Openable):
 
         Raises :class:`ConfigurationError` if the node was opened before.
         """
+        self._bind_loop()
         await self._tasks.open()
         return self
 
     async def aclose(self) -> None:
         """Stop the node, fail all waiting calls, and close the storage."""
+        self._check_loop("a Raft node")
         await run_close(self._aclose, self._tasks.caller())  # an event handler must not close the storage early
 
     async def _aclose(self) -> None:
@@ -209,7 +211,7 @@ class RaftConsensus(Openable):
             RaftError: The state machine could not restore a snapshot, or the other members have a different cluster ID.
             ConfigurationError: The node was not started.
         """
-        driver = self._started()
+        driver = self._here()
         await self._stopped.wait()
         if driver.failure is not None:
             raise driver.failure

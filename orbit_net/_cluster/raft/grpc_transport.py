@@ -12,7 +12,7 @@ import anyio
 from anyio import TASK_STATUS_IGNORED
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.tasks import Openable, start_shared
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance
@@ -128,6 +128,7 @@ class GrpcRaftTransport(Openable):
 
     async def open(self) -> Self:
         """Keep the channels for unary Raft calls open until :meth:`aclose`, even while no Raft node is running."""
+        self._bind_loop()
         if self._calls is not None:
             raise ConfigurationError("the transport is already open: it is running, or inside 'async with'")
         self._calls = await CallChannels(self._channels).open()
@@ -211,7 +212,7 @@ class GrpcRaftTransport(Openable):
             silence=self._request_timeout,
             trusted=self._recognition is not None and self._recognition.trusts(name),
         )
-        self._tasks.start_soon(peer.run)
+        start_shared(self._tasks, peer.run)
         return peer
 
     def check_address(self, address: str) -> None:

@@ -18,7 +18,7 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
@@ -514,7 +514,7 @@ class ExchangePool:
         if self._tasks.running and anyio.current_time() >= self._again.get(node, 0.0):
             config = self._pool.config
             self._open[node] = exchange = Exchange(self._sender, config.request_timeout, config.max_message_size)
-            self._tasks.start_soon(self._run, node, exchange)
+            start_shared(self._tasks, self._run, node, exchange)
         return None
 
     async def _run(self, node: NodeId, exchange: Exchange) -> None:

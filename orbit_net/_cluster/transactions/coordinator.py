@@ -381,6 +381,7 @@ class TransactionCoordinator(Openable):
 
         If that raises :class:`StorageError`, the coordinator is left closed.
         """
+        self._bind_loop()
         stored = stored_decisions(await self._driver.open())
         if stored.decisions:
             _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
@@ -392,6 +393,7 @@ class TransactionCoordinator(Openable):
 
     async def aclose(self) -> None:
         """Stop the coordinator and close its log. Callers that are still committing get :class:`TransactionInDoubt`."""
+        self._check_loop("a coordinator")
         self._driver.stop()
         # In doubt, not aborted: a commit decision may be being written.
         self._end(TransactionInDoubt(f"the coordinator {self.node_id} has stopped"))
@@ -418,6 +420,7 @@ class TransactionCoordinator(Openable):
         return tuple(self._core.transactions.values())
 
     def _check(self) -> None:
+        self._check_loop("a coordinator")
         if self._driver.serving:
             return
         if self.failure is not None:

@@ -125,6 +125,7 @@ class GrpcTransactionMessageSender(Openable):
 
     async def open(self) -> Self:
         """Open the sender of transaction messages, and its connection pool unless the caller supplied one."""
+        self._bind_loop()
         with opening("a sender"):
             if self._own_pool:
                 await self.pool.open()
@@ -133,6 +134,7 @@ class GrpcTransactionMessageSender(Openable):
 
     async def aclose(self) -> None:
         """Cancel the transaction messages in flight, and close the connection pool unless the caller supplied it."""
+        self._check_loop("a transaction sender")
         try:
             await self._tasks.close()
         finally:

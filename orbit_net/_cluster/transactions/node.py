@@ -129,6 +129,7 @@ class TransactionNode(Openable):
 
         If that raises :class:`StorageError`, all of them are left closed.
         """
+        self._bind_loop()
         if self._opened:
             raise entered_twice("a node")
         self._opened = True
@@ -146,6 +147,7 @@ class TransactionNode(Openable):
 
     async def aclose(self) -> None:
         """Close the node's transaction coordinator, participants and message sender, in this order."""
+        self._check_loop("a transaction node")
         await close_in_turn(self.coordinator.aclose, self.participants.aclose, self.sender.aclose)
 
     def __repr__(self) -> str:

@@ -237,6 +237,7 @@ class DurableParticipants(Openable):
 
         If that raises :class:`StorageError`, the participants are left closed.
         """
+        self._bind_loop()
         stored = await self._driver.open()
         # Each of these locks its actor until the coordinator responds.
         if stored.votes:
@@ -247,6 +248,7 @@ class DurableParticipants(Openable):
 
     async def aclose(self) -> None:
         """Stop processing two-phase commit requests, and close the participants' log."""
+        self._check_loop("a transaction participant")
         self._driver.stop()
         self._calls.end()
         await self._driver.close()
@@ -257,6 +259,7 @@ class DurableParticipants(Openable):
         return self._driver.failure
 
     def _check(self) -> None:
+        self._check_loop("a transaction participant")
         if self._driver.serving:
             return
         if self.failure is not None:

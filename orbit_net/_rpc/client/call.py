@@ -271,6 +271,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             EncodeError: The message cannot be encoded. The call stays usable.
             RpcError: The call has failed.
         """
+        if self._client_streaming:
+            self._context.timers.check_home("a call")
         call, data = self._call, None
         if not self._requested:
             if observed.calls is not None:
@@ -392,6 +394,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
     async def end(self) -> None:
         """End the request stream (half-close). A unary request is already ended by its message."""
+        self._context.timers.check_home("a call")
         if not self._client_streaming:
             if not self._sent:
                 raise LocalProtocolError("a unary request needs one message before it is ended")
@@ -466,6 +469,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
         Raises :class:`RpcError` if the call fails first, or gets a trailers-only response that is not OK.
         """
+        self._context.timers.check_home("a call")
         while True:
             stream = await self._stream_to_receive()
             if stream.headers is not None:
@@ -486,6 +490,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
         Raises :class:`RpcError` if it ends with any other status.
         """
+        if self._server_streaming or self._client_streaming:
+            self._context.timers.check_home("a call")
         call = self._call
         while True:
             stream = call.stream
@@ -517,6 +523,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
         Raises :class:`RpcError` for a status other than OK.
         """
+        self._context.timers.check_home("a call")
         await self._read_to_end(None)
 
     async def _read_to_end(self, discard: Callable[[bytes], None] | None) -> None:
@@ -666,6 +673,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
     async def cancel(self) -> None:
         """Cancel the call: send RST_STREAM and discard unread messages. Does not wait."""
+        self._context.timers.check_home("a call")
         self._call.finish(Failure(Status.CANCELLED, "the call was cancelled by its caller", urgent=True))
         self._call.deliver()
         if self._interception is not None:  # an interceptor may still be waiting, for example for a token
@@ -751,8 +759,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             self.close()
 
     def close(self) -> None:
-        """Release the call immediately, cancelling it if it is still open. Does not wait. Idempotent."""
+        """Release the call immediately, cancelling it if it is open. Does not wait. Idempotent and thread-safe."""
         call = self._call
+        if call.state < DELIVERED and self._context.timers._hand_over(self.close):  # noqa: SLF001
+            return
         if call.finalizer is not None:
             call.finalizer = None
             if hasattr(self, "_on_drop"):

@@ -437,10 +437,14 @@ class Channel(compat.CallMaker, Openable):
 
     def connect(self) -> None:
         """Start connecting now instead of on the first call. Does not wait."""
+        if self._owner.hand_over(self.connect):
+            return
         self.transport.connect()
 
     def connect_now(self) -> None:
         """Start connecting immediately, skipping any current reconnect backoff. Does not wait."""
+        if self._owner.hand_over(self.connect_now):
+            return
         self.transport.connect()
         for subchannel in self.transport.subchannels:
             subchannel.connect_now()
@@ -573,6 +577,7 @@ class Channel(compat.CallMaker, Openable):
     def _entered(self) -> Tasks:
         if self._tasks is None:
             raise ConfigurationError("the channel is not open: use it inside 'async with Channel(...) as channel'")
+        self._owner.check_home()
         return self._tasks
 
     def __repr__(self) -> str:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords
 from orbit_net._base.observe.topics import observed
@@ -358,7 +358,7 @@ class Subchannel:
         assert self._tasks is not None
         self.rested, self._is_resolving = False, self.routes is not None
         self.state = Connectivity.CONNECTING
-        self._tasks.start_soon(self._attempts)
+        start_shared(self._tasks, self._attempts)
 
     async def _attempts(self) -> None:
         with anyio.CancelScope() as self._scope:
@@ -511,7 +511,7 @@ class Subchannel:
         if self._scaling is None and self._needs_connection:
             assert self._tasks is not None
             self._scaling = anyio.CancelScope()
-            self._tasks.start_soon(self._open_extra, self._scaling)
+            start_shared(self._tasks, self._open_extra, self._scaling)
 
     async def _open_extra(self, scope: anyio.CancelScope) -> None:
         assert self._tasks is not None

@@ -286,6 +286,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         For a unary request this also waits for the end of the stream. For a streaming request the first call sends the
         response headers, unless ``ServerSettings.response_headers`` is "first-reply".
         """
+        if self._client_streaming:
+            self._context.timers.check_home("a call")
         stream = self._stream
         if self._unhooked is not None:
             data, self._unhooked = self._unhooked, None

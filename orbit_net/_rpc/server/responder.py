@@ -141,6 +141,7 @@ class Responder(Hooked, Generic[Reply]):
         Does not wait. If the server has already sent the headers automatically, but no message yet, calling this
         without metadata has no effect.
         """
+        self._context.timers.check_home("a call")
         if self._headers_sent or self._trailers_sent:
             if self._early and not (metadata or self._sent or self._trailers_sent):
                 return
@@ -184,6 +185,8 @@ class Responder(Hooked, Generic[Reply]):
         cancelled, nothing was sent and the call stays usable. ``compress=False`` sends this message uncompressed.
         Raises :class:`EncodeError` if the message does not match its type.
         """
+        if self._server_streaming:
+            self._context.timers.check_home("a call")
         # A handler that computes between small messages would not meet backpressure for a long time.
         yields = self._sent > 0 and self._runner.is_over_budget()
         if yields or (self._senders is not None and self._senders.blocked):
@@ -332,6 +335,7 @@ class Responder(Hooked, Generic[Reply]):
         Raises:
             LocalProtocolError: The call has already ended, or the status is OK and a unary response has no message.
         """
+        self._context.timers.check_home("a call")
         if self._senders is not None:
             await self._senders.flush()
         if self._trailers_sent:
@@ -402,6 +406,7 @@ class Responder(Hooked, Generic[Reply]):
 
     async def cancel(self) -> None:
         """Reset the call: the client sees CANCELLED and no trailers. Does not wait."""
+        self._context.timers.check_home("a call")
         self._trailers_sent = True
         self._stream.reset(ErrorCodes.CANCEL)
 

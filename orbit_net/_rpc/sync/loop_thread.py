@@ -207,7 +207,7 @@ class LoopThread:
 
     def _spawn(self, function: Callable[[Any], Coroutine[Any, Any, None]], argument: Any, context: Any = None) -> None:
         """Start a task, which must end with :meth:`_discard_task`."""
-        self._tasks.add(self._loop.create_task(function(argument), context=context))
+        self._tasks.add(self._loop.create_task(function(argument), name="orbit_net.sync", context=context))
 
     def _discard_task(self) -> None:
         # Not a done callback: its iteration of the loop would compete for the GIL with the caller that has just woken.

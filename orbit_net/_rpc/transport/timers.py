@@ -90,6 +90,10 @@ class Timers:
         """Return whether the caller is on the event loop that runs these timers, or none runs them yet."""
         return self._backend is None or self._backend.is_here()
 
+    def _hand_over(self, function: Callable[[], object]) -> bool:
+        """If the caller is outside the running event loop of these timers, schedule ``function()`` and return True."""
+        return self._backend is not None and self._backend.hand_over(function)
+
     def check_home(self, kind: str) -> None:
         """Raise :class:`ConfigurationError` if the caller is not on the event loop that runs these timers."""
         if self._backend is not None and not self._backend.is_here():

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
-from orbit_net._base.aio.backend import asyncio_module, running_loop, spawner
+from orbit_net._base.aio.backend import asyncio_module, running_loop, spawner, task_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
@@ -55,11 +55,11 @@ class Background:
             return
         self._work = None
         if hasattr(loop, "create_task"):
-            self._task = loop.create_task(work())
+            self._task = spawner(loop)(work)
         else:
             self._scope = anyio.CancelScope()
             with suppress(RuntimeError):  # trio's main task has ended, so nothing waits for this one
-                self._task = spawner(loop)(_run_in, self._scope, work)
+                self._task = spawner(loop)(_run_in, self._scope, work, name=task_name(work))
 
     def cancel(self) -> None:
         """Cancel the task. On asyncio this is a native cancellation, as the application's code in it expects."""

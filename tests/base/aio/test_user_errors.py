@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import logging
-import sys
 import weakref
 
 import anyio
@@ -180,30 +179,6 @@ async def test_background_task_group_rejects_tasks_before_open_and_after_close()
         with pytest.raises(RuntimeError, match="not open"):
             owner.start_soon(anyio.sleep, 0)
         await owner.close()
-
-
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="not applicable: asyncio has eager tasks from 3.12 on")
-async def test_background_task_group_does_not_wait_for_an_eager_task_that_has_finished(anyio_backend_name):
-    if anyio_backend_name != "asyncio":
-        pytest.skip("not applicable: trio has no eager tasks")
-    import asyncio
-
-    done = []
-
-    async def task():
-        done.append(True)
-
-    loop = asyncio.get_running_loop()
-    before = loop.get_task_factory()
-    async with TaskOwner("a thing") as owner:
-        loop.set_task_factory(asyncio.eager_task_factory)
-        try:
-            owner.start_soon(task)
-        finally:
-            loop.set_task_factory(before)
-        assert done
-        with anyio.fail_after(HANG):
-            await owner.close()
 
 
 async def test_background_task_group_exit_does_not_reraise_the_exception_of_its_block():

@@ -70,6 +70,7 @@ class ActorCluster(Openable):
 
     async def open(self) -> Self:
         """Start the node."""
+        self._bind_loop()
         await self._node.open()
         return self
 

@@ -109,6 +109,7 @@ class EtcdNodeResolver(Openable):
 
         Raises :class:`OrbitTimeout` if etcd is unreachable.
         """
+        self._bind_loop()
         self._tasks.check_new()
         with opening("a resolver"):
             await self._client.open()
@@ -126,6 +127,7 @@ class EtcdNodeResolver(Openable):
 
     async def aclose(self) -> None:
         """Deregister the node, which releases its actors, and close the connections."""
+        self._check_loop("a directory")
         try:
             await self._tasks.close(self._leave)
         finally:  # also if the caller is cancelled

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from orbit_net._base.aio.alarm import PeriodicAlarm
+from orbit_net._base.aio.tasks import start_shared
 from orbit_net._rpc.client.balancer.backend import Backends
 from orbit_net._rpc.client.balancer.config import OutlierDetection, PickFirst, picking_policy
 from orbit_net._rpc.client.balancer.policies.builtin import policy_for
@@ -317,7 +318,7 @@ class Balancer:
         self._tasks = tasks
         if self._private:
             self._pool.attach(tasks)
-        tasks.start_soon(self._run)
+        start_shared(tasks, self._run)
 
     async def _run(self) -> None:
         inherited_deadline.set(None)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from grpclib.const import Cardinality
 
+from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._rpc.client.call import ClientStream
 from orbit_net._rpc.client.lifecycle import Call
@@ -74,7 +75,7 @@ class ServerWatch:
         load = backend.metrics if backend.metrics is not None and backend.metrics.out_of_band else None
         if service is not None or load is not None:
             backend.scope = anyio.CancelScope()
-            tasks.start_soon(self._run, backend, backend.scope, service, load)
+            start_shared(tasks, self._run, backend, backend.scope, service, load)
 
     def end(self, backend: Backend) -> None:
         """Cancel the backend's streams."""

@@ -155,6 +155,7 @@ class ConnectionPool(Openable):
 
     async def open(self) -> Self:
         """Open the pool and start its background tasks. Connections are opened on demand."""
+        self._bind_loop()
         await self._owner.open()
         if self._context.clock is anyio.current_time:
             self._context = replace(self._context, clock=current_backend().clock)  # the same clock, but faster
@@ -165,6 +166,7 @@ class ConnectionPool(Openable):
 
     async def aclose(self) -> None:
         """Close all connections; open calls fail with UNAVAILABLE."""
+        self._check_loop("a connection pool")
         self.closed = True
         await self._owner.close(self._finish)
 
@@ -185,6 +187,7 @@ class ConnectionPool(Openable):
         connects. Raises :class:`ConfigurationError` for an invalid endpoint, and :class:`ConnectError` while the
         endpoint's circuit breaker is open.
         """
+        self._check_loop("a connection pool")
         await anyio.lowlevel.checkpoint()
         connection = self._connections.get(endpoint)
         if connection is None:
@@ -219,6 +222,7 @@ class ConnectionPool(Openable):
         Idle connections past their maximum age are closed too. With ``max_idle=0``, every connection without open calls
         is closed. Does not wait for them to end.
         """
+        self._check_loop("a connection pool")
         await anyio.lowlevel.checkpoint()
         seconds = duration("max_idle", max_idle, zero=True, endless=True)
         closed = 0

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.connectivity import Connectivity
@@ -214,7 +215,7 @@ class Endpoint:
         channel.attach(context.tasks)
         member = Member(channel, context.clock())
         self.members.append(member)
-        context.tasks.start_soon(member.run)
+        start_shared(context.tasks, member.run)
         if observed.connections is not None:
             self._emit(opened=1)
         return member
@@ -282,7 +283,7 @@ class Prober:
         """Start probing while the circuit is open, unless already doing so. Does not block."""
         if not self._runs:
             self._runs = True
-            tasks.start_soon(self._run)
+            start_shared(tasks, self._run)
 
     async def _run(self) -> None:
         # This task inherited the context of the failed call, whose deadline must not apply.

@@ -314,6 +314,7 @@ class AsgiApplication(Openable):
 
     async def open(self) -> Self:
         """Start the application's tasks, unless they run. It can be opened again, also in another event loop."""
+        self._bind_loop()
         tasks = self._server._tasks  # noqa: SLF001 - this class is a front of the server
         tasks.check_home()
         if self._stopped or not tasks.running:
@@ -329,6 +330,7 @@ class AsgiApplication(Openable):
 
     async def aclose(self) -> None:
         """Fail open and later calls with UNAVAILABLE, and stop the application's tasks."""
+        self._check_loop("a server")
         self._stopped = True
         await self._server.aclose()
 
