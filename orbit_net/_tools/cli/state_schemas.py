@@ -79,6 +79,7 @@ def check(
         print(json_format.dumps({"types": types, "errors": errors, "warnings": warnings}))
     else:
         lines = [*(f"warning: {one}" for one in warnings), *(f"error: {one}" for one in errors)]
+        lines += [f"note: only {count} actors of {name} were read" for name, count in found.sampled.items()]
         verdict = "Incompatible" if at_fault else "Compatible"
         lines.append(f"{verdict} with {file or target}: {', '.join(at_fault or types)}")
         print("\n".join(map(printable, lines)))
@@ -232,7 +233,10 @@ def migrate(
     elif totals["failed"]:
         print(printable(f"{actor_type}: {counts()}. No schema was retired: repair these actors, and run this again"))
     elif earlier:
-        reason = "actors still store removed fields, which upgrade_state can erase, or reminders in an earlier form"
+        reason = (
+            "actors still store removed fields, or reminders in an earlier form. Look at such a field with "
+            "'state show' before upgrade_state erases it: it may hold a value that was never converted"
+        )
         print(printable(f"{actor_type}: {counts()}. Earlier schemas that stay: {earlier}, because {reason}"))
     else:
         print(printable(f"{actor_type}: {counts()}. No earlier schema is left"))

@@ -12,7 +12,13 @@ from orbit_net._cluster.actors.durable.shape_guard import Review, gap_text, how_
 from orbit_net._cluster.actors.durable.shape_history import History, errors_in, text_of
 from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare
 from orbit_net._cluster.actors.durable.shapes import digest, field_names, interface_of, shape_of
-from orbit_net._cluster.actors.durable.upgrade_steps import expected_gaps, hook_failures, hook_warnings, review_steps
+from orbit_net._cluster.actors.durable.upgrade_steps import (
+    expected_gaps,
+    hook_failures,
+    hook_leftovers,
+    hook_warnings,
+    review_steps,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -54,6 +60,8 @@ class Check:
         self._option = option
         self.errors: dict[str, list[str]] = {name: [] for name in sorted({*schemas, *deployed})}
         self.warnings: dict[str, list[str]] = {name: [] for name in self.errors}
+        self.sampled = {name: len(one.states) for name, one in deployed.items() if one.states and not one.is_complete}
+        """The number of actors that were read, for each type that has more."""
         self.histories: dict[str, History] = {}
         shapes = {name: shape_of(one) for name, one in schemas.items() if one.stateful}
         new = {name: one for name, one in shapes.items() if deployed.get(name, Deployed()).is_empty}
@@ -131,6 +139,12 @@ class Check:
             self.histories[name] = history.accepting_failures(caused)
             self.errors[name] += [gap_text(name, one, self._option) for one in expected]
         self._warn(name, [one for one in findings if one.verdict is Verdict.WARNING and one not in earlier])
+        if not (old.is_empty or self.errors[name]):
+            if schema.is_strict:
+                self._fail(name, history, hook_leftovers(history, schema, shape))
+            else:
+                self._warn(name, hook_leftovers(history, schema, shape))
+            self.warnings[name] += _reused_versions(name, old, shape)
         self._warn(name, hook_warnings(History() if self.errors[name] else history, schema))
         if previous is not None and not self.errors[name]:
             self._warn(name, _rollback(previous, shape, interface_of(schema)["reminders"]))
@@ -139,6 +153,18 @@ class Check:
 def _members(shape: ActorShape) -> set[str]:
     """Return the names of a type's methods and of the fields of its state."""
     return {*shape["methods"], *field_names(shape)}
+
+
+def _reused_versions(name: str, old: Deployed, shape: ActorShape) -> list[str]:
+    """Return a warning if a new class reads actors that a release has saved which was then rolled back."""
+    if (previous := old.history.previous) is None or old.history.has(shape):
+        return []
+    return [
+        f"{name}: actors are stored in version {version} of a release that was rolled back, and are read as they are. "
+        "If this class gives that version another meaning, keep that release's step, and use the next version"
+        for version in sorted({version for version, _ in (old.states or {}).values()})
+        if previous["version"] < version == shape["version"]
+    ]
 
 
 def _unreadable(schema: ActorSchema, states: Mapping[str, tuple[int, Any]]) -> list[str]:

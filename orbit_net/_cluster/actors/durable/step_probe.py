@@ -6,6 +6,7 @@ gets placeholders instead, which it can copy and move. Any other use of one ends
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
@@ -20,6 +21,7 @@ class _Used(BaseException):
     """Not an Exception, which a hook might take for an invalid value."""
 
 
+@Mapping.register  # so that a mapping pattern uses it
 class _Placeholder:
     def __init__(self, path: str) -> None:
         self._path = path
@@ -36,32 +38,54 @@ class _Placeholder:
     __class__: Any = property(_use)  # for isinstance()
 
 
+def _recording(state: dict[str, _Placeholder], read: set[str]) -> dict[str, Any]:
+    """Return a copy that records lookups, since a placeholder cannot notice ``is None``, ``type()`` or a pattern."""
+
+    class Recording(dict[str, Any]):
+        def __getitem__(self, name: str) -> Any:
+            read.add(name)
+            return super().__getitem__(name)
+
+        def get(self, name: str, default: Any = None) -> Any:
+            read.add(name)
+            return super().get(name, default)
+
+        def copy(self) -> Recording:
+            return Recording(self)
+
+    return Recording(state)
+
+
 class Effect(NamedTuple):
     """The effect of a step on the fields of the state.
 
     Attributes:
-        paths: The fields that it uses, sets or removes. Empty if the hook has no such step.
+        paths: The fields that it reads, sets or removes. Empty if the hook has no such step.
         needed: Those without which the class would get other values, unlike a default that is filled in.
         is_complete: Whether the step ran to its end, and so uses no other field.
+        missing: The error, if it looks up a key that no state has.
     """
 
     paths: set[str]
     needed: set[str]
     is_complete: bool
+    missing: KeyError | None = None
 
 
 def effect_of(schema: ActorSchema, version: int, sample: Any = None) -> Effect:
     """Return the effect of the step from ``version`` on a state with the fields of ``sample``, if they are known."""
     before = {name: _Placeholder(f"state.{name}") for name in sample} if isinstance(sample, dict) else {}
-    state = dict(before) or _Placeholder(WHOLE)
+    read: set[str] = set()
+    state = _recording(before, read) or _Placeholder(WHOLE)
     try:
         after = schema.upgrade_step(state, version) if schema.has_hook else state
+        inspected = read & before.keys()
         after = {} if after is state and not before else dict(after)
         changed = {name for name in {*before, *after} if before.get(name, ...) is not after.get(name, ...)}
     except _Used as used:
         return Effect({*used.args}, {*used.args}, is_complete=False)
-    except (Exception, SystemExit):  # noqa: BLE001 - the hook may raise anything
-        return Effect({WHOLE}, {WHOLE}, is_complete=False)
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - the hook may raise anything
+        return Effect({WHOLE}, {WHOLE}, is_complete=False, missing=error if isinstance(error, KeyError) else None)
     needed = changed
     with suppress(Exception, _Used):  # the state has no defaults, or a value has moved
         defaults = schema.state.known({}) if changed else {}
@@ -70,4 +94,7 @@ def effect_of(schema: ActorSchema, version: int, sample: Any = None) -> Effect:
             for name in changed
             if after.get(name, ...) != defaults.get(name, ...) or (name in before and name in defaults)
         }
-    return Effect({f"state.{name}" for name in changed}, {f"state.{name}" for name in needed}, is_complete=True)
+    if schema.is_strict:  # otherwise a field that is only logged would make its step necessary
+        needed = needed or inspected
+    paths = {f"state.{name}" for name in changed | inspected}
+    return Effect(paths, {f"state.{name}" for name in needed}, is_complete=True)

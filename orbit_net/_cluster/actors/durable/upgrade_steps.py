@@ -16,8 +16,10 @@ from copy import deepcopy
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from orbit_net._cluster.actors.durable.classes import is_message
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.samples import differences, leaves_of, sample_of
+from orbit_net._cluster.actors.durable.schema import state_type_of
 from orbit_net._cluster.actors.durable.shape_history import MAX_SHAPES, Step
 from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare_types
 from orbit_net._cluster.actors.durable.shapes import digest, field_names
@@ -125,6 +127,17 @@ def _renames(history: History, version: int, shape: ActorShape) -> list[Finding]
     return [one for old in shapes for one in _changes(old, shape) if one.verdict is Verdict.ERROR and one.target]
 
 
+def _unambiguous(renames: list[Finding]) -> list[Finding]:
+    """Drop each target that several fields share: setting it does not show which of them was converted."""
+    example = "its stored values would be hidden; once they are converted, remove the old key"
+    return [
+        one._replace(target="", example=example)
+        if any(other.target == one.target and other.path != one.path for other in renames)
+        else one
+        for one in renames
+    ]
+
+
 def _was_converted(history: History, version: int, old: ActorShape | None, shape: ActorShape) -> bool:
     """Return whether a release under 0.4.0, which records no steps, has evidently needed one for a version."""
     hooked = [one.shape for one in history.entries if one.shape["version"] > 1 and "hook" not in one.shape]
@@ -164,18 +177,18 @@ def _has_steps(history: History, schema: ActorSchema, version: int, sample: Any)
 
 
 def _gap(history: History, schema: ActorSchema, shape: ActorShape, version: int, step: Step) -> Gap | None:
-    used, _, is_complete = effect_of(schema, version, step.sample)
+    used, _, is_complete, _ = effect_of(schema, version, step.sample)
     lost = set(step.converts) - used if is_complete else set()
     if used and (WHOLE in lost or lost != set(step.converts)):  # the step stays, perhaps for fewer fields
         lost &= {f"state.{name}" for name in field_names(shape)}
     if lost:
         return Gap(version, tuple(sorted(lost)))
     replaced = set(step.converts) - used
-    changes = [
-        one
-        for one in _renames(history, version, shape)
-        if one.path in step.suspects and one.path not in used and (schema.is_strict or replaced & {one.path, WHOLE})
-    ]
+    changes = [one for one in _renames(history, version, shape) if one.path in step.suspects]
+    if schema.is_strict:
+        changes = _unambiguous(changes)
+    else:
+        changes = [one for one in changes if one.path not in used and replaced & {one.path, WHOLE}]
     return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes)) if changes else None
 
 
@@ -225,9 +238,19 @@ def hook_failures(history: History, schema: ActorSchema, shape: ActorShape) -> l
             sample = sample_of(old)
             error, result = _tried(schema, sample, [version]), _read(schema, sample, version)
             is_refused = isinstance(error, Exception) and repr(error) == repr(_tried(schema, ..., [version]))
+            is_refused |= isinstance(error, KeyError) and repr(error) == repr(
+                effect_of(schema, version, sample).missing
+            )
             if is_refused or isinstance(error, Mismatch):
                 found.append(Finding("step", "state", f"version {version} fails with {error!r}"))
             after = _tried(schema, sample, range(version, schema.version))
+            if isinstance(result, Exception) and not isinstance(after, Exception):
+                found += [
+                    Finding("step", path, f"the hook returns a {type(value).__name__}, which is no JSON value")
+                    for path, values in leaves_of(after).items()
+                    for _, value in values
+                    if not isinstance(value, str | int | float | tuple | None)
+                ]
             for one in _changes(old, shape):
                 if one.verdict is Verdict.FAILURE and not isinstance(after, Exception):
                     is_shown = isinstance(result, Mismatch) and _names(result.path)[:2] == _names(one.path)[:2]
@@ -235,6 +258,28 @@ def hook_failures(history: History, schema: ActorSchema, shape: ActorShape) -> l
                     is_trusted = _has_steps(history, schema, version, sample) and (is_used or not is_shown)
                     if not is_trusted and _is_left(one, leaves_of(sample), leaves_of(after)):
                         found.append(one)
+    return list(dict.fromkeys(found))
+
+
+def hook_leftovers(history: History, schema: ActorSchema, shape: ActorShape) -> list[Finding]:
+    """Return the values that the hook leaves under a name which the class does not read, as samples show them."""
+    found = []
+    for old in history.stored if schema.has_hook else ():
+        if (version := old["version"]) >= schema.version:
+            continue
+        sample = sample_of(old)
+        if not isinstance(after := _tried(schema, sample, range(version, schema.version)), dict):
+            continue
+        if not schema.is_strict:  # or they are gaps
+            renames = [one for one in _renames(history, version, shape) if one.path in history.steps[version].suspects]
+            left = [one for one in _unambiguous(renames) if _is_left(one, leaves_of(sample), leaves_of(after))]
+            found += [Gap(version, (one.path,), (one,)).finding for one in left]
+        # ProtoJSON accepts two names for a field.
+        if old == history.previous and not is_message(state_type_of(schema.actor_class)):
+            stray = sorted(map(str, after.keys() - {*sample, *field_names(shape)}))
+            found += [
+                Finding("step", f"state.{name}", "the hook sets it, but no field has that name") for name in stray
+            ]
     return list(dict.fromkeys(found))
 
 

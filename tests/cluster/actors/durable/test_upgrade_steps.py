@@ -43,6 +43,10 @@ def both(data):
     note(data)
 
 
+def log(data):
+    json.dumps(data)
+
+
 def noted(version, steps=None):
     return purse(version, steps, balance=int, note=str)
 
@@ -90,6 +94,7 @@ GAPS = {
         1250,
     ),
     "late rename": ([], purse(3, {1: double}, STRICT, total=int), purse(3, {1: double, 2: rename}, total=int), 2500),
+    "only a log line": ([], purse(2, {1: log}, STRICT, total=int), purse(2, {1: rename}, total=int), 1250),
     "off by one": ([], purse(2, {2: to_euros}, balance=Decimal), EUROS, 12.5),
     "skipped rename": ([], purse(2, None, STRICT, total=int), purse(2, {1: rename}, total=int), 1250),
     "skipped unit": ([], purse(2, None, STRICT, balance=int), purse(2, {1: double}, balance=int), 2500),
@@ -194,3 +199,44 @@ async def test_history_of_0_4_0_is_trusted_unless_a_conversion_is_deleted(deploy
     overwrite(store, "#schema/Box", json.dumps(history).encode())
     await cluster.restart(*last)
     assert bool(await migrate(cluster, store)) == fails
+
+
+@pytest.mark.parametrize("condition", [lambda value: value is None, lambda value: type(value) is str])
+async def test_step_that_only_tests_the_identity_of_a_value_exists(deploy, store, condition):
+    release = purse(2, {1: lambda data: condition(data["balance"]) and data.update(balance=1)}, STRICT, balance=int)
+    cluster = await deploy()
+    assert not (await check(store, CENTS, release, reads_actors=False))[0]
+    await cluster.restart(release)
+    assert await balance(cluster, release) == 1250
+
+
+async def test_second_renamed_field_is_not_covered_by_the_conversion_of_the_first(deploy, store):
+    cluster = await deploy(old := purse(balance=int, tax=int))
+    await put(cluster, old, tax=19)
+    errors, warnings = await check(store, old, purse(2, {1: rename}, total=int, vat=int))
+    assert not errors
+    assert "state.tax: upgrade_state lacks a conversion" in warnings
+    await cluster.restart(strict := purse(2, {1: rename}, STRICT, total=int, vat=int))
+    with pytest.raises(InvocationFailed, match=r"state\.tax"):
+        await put(cluster, strict)
+
+
+@pytest.mark.parametrize(
+    ("step", "cause"),
+    [
+        (lambda data: data.update(totl=data.pop("balance")), "no field has that name"),
+        (lambda data: data.update(total=data.pop("balanse")), "KeyError('balanse')"),
+        (lambda data: data.update(total=Decimal(data.pop("balance"))), "no JSON value"),
+    ],
+)
+async def test_check_finds_a_mistake_in_a_step_without_reading_actors(deploy, store, step, cause):
+    await deploy()
+    assert cause in (await check(store, CENTS, purse(2, {1: step}, STRICT, total=Decimal), reads_actors=False))[0]
+
+
+async def test_check_warns_of_a_version_that_is_used_again_after_a_rollback(deploy, store):
+    cluster = await deploy(first := purse(2, {1: double}, balance=int))
+    await put(cluster, first, balance=1)
+    await cluster.restart(CENTS)
+    assert "rolled back" in (await check(store, CENTS, noted(2, {1: note})))[1]
+    assert "rolled back" not in (await check(store, CENTS, first))[1]
