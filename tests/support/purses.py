@@ -5,12 +5,12 @@ from dataclasses import make_dataclass
 from decimal import Decimal
 
 from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.deployment import Check, Deployed
 from orbit_net._cluster.actors.durable.migration import migrate_page, retire
 from orbit_net._cluster.actors.durable.repair import Repair, apply
-from orbit_net._cluster.actors.durable.schema import ActorSchema
-from orbit_net._cluster.actors.durable.shape_guard import history_in, reminder_methods
-from orbit_net._cluster.actors.durable.shapes import interface_of
+from orbit_net._cluster.actors.durable.schema_guard import history_in, reminder_methods
+from orbit_net._cluster.actors.durable.schemas import interface_of
 from support.scripted_actors import run, scripted
 
 
@@ -52,26 +52,26 @@ async def balance(cluster, kind):
 
 async def check(store, old, new, *, reads_actors=True):
     """Return the text of the errors and of the warnings for replacing a class."""
-    history, interface = history_in(store.records["#schema/Box"], "Box"), interface_of(ActorSchema.of(old))
+    history, interface = history_in(store.records["#schema/Box"], "Box"), interface_of(ActorDefinition.of(old))
     deployed = Deployed(history, interface, await reminder_methods(store, "Box"), {}, reads_actors)
     for name, record in store.records.items():
         if reads_actors and not name.startswith("#"):
             stored = json.loads(record.data)
             deployed.states[name] = stored["schema"], stored["state"]
-    found = Check({name_of(new): ActorSchema.of(new)}, {"Box": deployed}, "--config FILE")
+    found = Check({name_of(new): ActorDefinition.of(new)}, {"Box": deployed}, "--config FILE")
     return "\n".join(found.errors["Box"]), "\n".join(found.warnings["Box"])
 
 
 async def migrate(cluster, store):
     """Migrate all actors, and return the failures."""
     await cluster.restart()
-    guard = cluster._node._durable().shapes
+    guard = cluster._node._durable().schemas
 
     async def rewrite(actor):
-        return (await apply(store, actor, Repair("migrate"), guard.schemas["Box"], None)).reason
+        return (await apply(store, actor, Repair("migrate"), guard.definitions["Box"], None)).reason
 
-    page = await migrate_page(store, "Box", guard.schemas["Box"], "", rewrite)
+    page = await migrate_page(store, "Box", guard.definitions["Box"], "", rewrite)
     if not page.failures:
         epoch = history_in(store.records["#schema/Box"], "Box").epoch
-        await retire(store, "Box", guard.shapes["Box"], epoch, has_unknown=page.has_unknown)
+        await retire(store, "Box", guard.schemas["Box"], epoch, has_unknown=page.has_unknown)
     return page.failures

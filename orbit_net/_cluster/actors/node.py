@@ -154,7 +154,7 @@ class ActorNode(Openable):
             node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
         self._registry: Registry | None = None
-        self._checks_shapes = True
+        self._checks_schemas = True
         """False if the store works only once the node is listening, so that its owner makes the check."""
         self.actors._host_typed = lambda *given: self._durable().register(*given)  # noqa: SLF001 - as above
         self.actors._reentrant = self._invoker.reentrant  # noqa: SLF001 - as above
@@ -280,8 +280,8 @@ class ActorNode(Openable):
         self._bind_loop()
         if self._registry is not None:
             self._registry.check()
-            if self._checks_shapes:
-                await self._registry.check_shapes()
+            if self._checks_schemas:
+                await self._registry.check_schemas()
         with opening("an actor node"):
             await self._tasks.open()
             await self.actors.open()

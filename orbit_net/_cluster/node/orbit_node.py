@@ -27,7 +27,7 @@ from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net._cluster.node.rebalancer import rebalance
 from orbit_net._cluster.node.report import LinkStates
-from orbit_net._cluster.node.schemas import check_schemas, shapes_of, watch_schemas
+from orbit_net._cluster.node.schemas import check_schemas, schemas_of, watch_schemas
 from orbit_net._cluster.node.shutdown import Shutdown
 from orbit_net._cluster.node.standby import Standby
 from orbit_net._cluster.node.state import StoreKind
@@ -116,7 +116,7 @@ class OrbitNode(Openable):
         parts = new_parts(config, self.metrics, state_machine)
         self._parts = parts
         self.actors: ActorNode = parts.actors
-        self.actors._checks_shapes = False  # noqa: SLF001 - not public
+        self.actors._checks_schemas = False  # noqa: SLF001 - not public
         self.directory = parts.directory
         self.health = HealthRegistry()
         self._links = LinkStates()
@@ -216,7 +216,7 @@ class OrbitNode(Openable):
         Raises :class:`ConfigurationError` for a durable actor if the configuration selects no state store.
         """
         if inspect.isclass(actor_class) and is_typed(actor_class):
-            from orbit_net._cluster.actors.durable.schema import is_durable  # noqa: PLC0415 - plain actors need none
+            from orbit_net._cluster.actors.durable.definition import is_durable  # noqa: PLC0415 - plain actors need none
 
             if is_durable(actor_class):
                 self._parts.store.check(actor_class)
@@ -301,8 +301,8 @@ class OrbitNode(Openable):
         if store.kind is StoreKind.POSTGRES or (store.kind is StoreKind.SQLITE and store.is_needed):
             try:
                 await (store.guard.check_at_start() if store.is_needed else store.database.prepare())
-                if (shapes := shapes_of(self._parts)) is not None:
-                    await shapes.check(store.database)  # they are recorded once the peers have confirmed the store
+                if (schemas := schemas_of(self._parts)) is not None:
+                    await schemas.check(store.database)  # they are recorded once the peers have confirmed the store
             except Unusable:
                 raise
             except StorageError as error:

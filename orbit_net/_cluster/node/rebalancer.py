@@ -15,7 +15,7 @@ import anyio.lowlevel
 
 from orbit_net._cluster.directory.placement import can_host, choose
 from orbit_net._cluster.node.peer_probe import peer_reports
-from orbit_net._cluster.node.schemas import shapes_of
+from orbit_net._cluster.node.schemas import schemas_of
 from orbit_net.model import NodeId, NodeStatus
 
 if TYPE_CHECKING:
@@ -53,8 +53,8 @@ async def rebalance(parts: NodeParts, directory: JoinedDirectory) -> None:
 async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
     """Move the actors that belong to ``peers``, and return the peers that cannot take theirs yet."""
     guard, activations = parts.store.guard, parts.actors.actors._activations  # noqa: SLF001 - not public
-    shapes = shapes_of(parts)
-    if shapes is None or guard is None or not guard.is_active:
+    schemas = schemas_of(parts)
+    if schemas is None or guard is None or not guard.is_active:
         return set()
     moves: dict[AddressableReference, NodeId] = {}
     for count, reference in enumerate(list(activations), 1):
@@ -66,7 +66,7 @@ async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
         return set()
     # With another schema, a peer may be unable to read the record, or save one that a rollback cannot read.
     ready = {
-        peer: {one.type for one in report.actors if one.schema == shapes.digests.get(one.type)}
+        peer: {one.type for one in report.actors if one.schema == schemas.digests.get(one.type)}
         for peer, report in (await peer_reports(parts)).items()
         if not report.not_ready
         and report.store

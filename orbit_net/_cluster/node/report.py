@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import orbit_net
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.node.readiness import Readiness, Stage
-from orbit_net._cluster.node.schemas import schema_warnings, shapes_of
+from orbit_net._cluster.node.schemas import schema_warnings, schemas_of
 from orbit_net._rpc.pacer import current_pacer
 from orbit_net.observe import BreakerStateChanged, Observation, SubchannelChanged, observe
 from orbit_net.proto.orbit.node import (
@@ -181,14 +181,14 @@ def _actors(parts: NodeParts, invocations: Readings) -> list[ActorReport]:
     slow: defaultdict[str, list[str]] = defaultdict(list)
     for reference, method, seconds in server.slow_turns():
         slow[reference.addressable_type].append(f"{reference}.{method} has been running for {seconds:.0f} s")
-    shapes = shapes_of(parts)
+    schemas = schemas_of(parts)
     return [
         ActorReport(
             type=kind,
             active=active[kind],
             invocations=dict(outcomes[kind]),
             slow_turns=slow[kind][:10],
-            schema="" if shapes is None else shapes.digests.get(kind, ""),
+            schema="" if schemas is None else schemas.digests.get(kind, ""),
         )
         for kind in sorted(server.addressable_types)
     ]

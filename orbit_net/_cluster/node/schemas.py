@@ -10,7 +10,7 @@ from orbit_net._cluster.node.peer_probe import peer_reports
 from orbit_net.model import NodeStatus
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.durable.shape_guard import ShapeGuard
+    from orbit_net._cluster.actors.durable.schema_guard import SchemaGuard
     from orbit_net._cluster.node.parts import NodeParts
 
 _INTERVAL: Final = 2.0
@@ -19,26 +19,26 @@ _REPORT_TIMEOUT: Final = 0.25
 """Seconds for which a status report waits for the store."""
 
 
-def shapes_of(parts: NodeParts) -> ShapeGuard | None:
-    """Return the shapes of a node's classes, unless it has never used an ``Actor``."""
+def schemas_of(parts: NodeParts) -> SchemaGuard | None:
+    """Return the schemas of a node's classes, unless it has never used an ``Actor``."""
     registry = parts.actors._registry  # noqa: SLF001 - not public
-    return None if registry is None else registry.shapes
+    return None if registry is None else registry.schemas
 
 
 async def check_schemas(parts: NodeParts) -> None:
     """Admit new types if the store works, and follow its records. Raises :class:`ConfigurationError` for a refusal."""
-    shapes, store, guard = shapes_of(parts), parts.actors.store, parts.store.guard
-    if shapes is not None and store is not None and (guard is None or guard.health.condition in ("ok", "unchecked")):
-        await shapes.admit_all(store)
-        await shapes.refresh(store, only_written=True)
+    schemas, store, guard = schemas_of(parts), parts.actors.store, parts.store.guard
+    if schemas is not None and store is not None and (guard is None or guard.health.condition in ("ok", "unchecked")):
+        await schemas.admit_all(store)
+        await schemas.refresh(store, only_written=True)
 
 
 async def refresh_schemas(parts: NodeParts) -> None:
     """Read the stored schemas for a status report, if the store works."""
-    shapes, store, guard = shapes_of(parts), parts.actors.store, parts.store.guard
-    if shapes is not None and store is not None and (guard is None or guard.health.condition == "ok"):
+    schemas, store, guard = schemas_of(parts), parts.actors.store, parts.store.guard
+    if schemas is not None and store is not None and (guard is None or guard.health.condition == "ok"):
         with anyio.move_on_after(_REPORT_TIMEOUT):
-            await shapes.refresh(store)
+            await schemas.refresh(store)
 
 
 async def watch_schemas(parts: NodeParts) -> None:
@@ -50,11 +50,11 @@ async def watch_schemas(parts: NodeParts) -> None:
 
 def schema_warnings(parts: NodeParts) -> list[str]:
     """Return a message for each type whose state may be stored in another form than its class writes."""
-    shapes = shapes_of(parts)
+    schemas = schemas_of(parts)
     return [
         f"actors of {name} may be stored in {count} other schema{'s' * (count > 1)}; "
         "'orbit-net state migrate' converts them"
-        for name, count in sorted({} if shapes is None else shapes.earlier.items())
+        for name, count in sorted({} if schemas is None else schemas.earlier.items())
         if count
     ]
 

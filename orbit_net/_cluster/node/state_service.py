@@ -126,40 +126,42 @@ class StateService(StateServiceBase):
     async def check_schema(self, request: CheckSchemaRequest) -> CheckSchemaResponse:
         """Compare a schema with the stored ones, as the start of a node does."""
         store, name = self._store(), _type(request.type)
-        from orbit_net._cluster.actors.durable import shape_guard, shape_history  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable import schema_guard, schema_history  # noqa: PLC0415 - see the class
 
         if not request.json:
             with _reading():
                 try:
                     return CheckSchemaResponse(deployed=await self._deployed(store, name))
-                except shape_guard.Incompatible as error:
+                except schema_guard.Incompatible as error:
                     return CheckSchemaResponse(errors=[str(error)])
         try:
-            shape = shape_history.read_entry(read_json(request.json), ()).shape
+            schema = schema_history.read_entry(read_json(request.json), ()).schema
         except ValueError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, f"the schema of {name} is invalid: {error}") from None
         with _reading():
             if await self._is_unused():
                 return CheckSchemaResponse()
             try:
-                found = await shape_guard.review(store, name, shape)
-            except shape_guard.Incompatible as error:
+                found = await schema_guard.review(store, name, schema)
+            except schema_guard.Incompatible as error:
                 return CheckSchemaResponse(errors=[str(error)])
-            if found.record is None and await shape_guard.has_actors(store, name):
+            if found.record is None and await schema_guard.has_actors(store, name):
                 return CheckSchemaResponse(warnings=[f"{name} has stored actors, but no node has recorded its schema"])
         return CheckSchemaResponse(errors=found.errors(name), warnings=found.warnings(name))
 
     async def _deployed(self, store: StateStore, name: str) -> str:
         """Return the facts for a check in the command, since only that can run the new ``upgrade_state``."""
-        from orbit_net._cluster.actors.durable import schema, shape_guard, shapes  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable import definition, schema_guard, schemas  # noqa: PLC0415 - see the class
 
-        record = None if await self._is_unused() else await store.load(shape_guard.record_of(name))
-        methods = () if record is None else await shape_guard.reminder_methods(store, name)
+        record = None if await self._is_unused() else await store.load(schema_guard.record_of(name))
+        methods = () if record is None else await schema_guard.reminder_methods(store, name)
         classes = self._parts.actors._durable().classes  # noqa: SLF001 - not public
         is_hosted = any(name in node.capabilities.addressable_types for node in self._parts.directory.nodes)
         facts = {
-            "history": shape_guard.history_in(record, name).encode().decode(),
-            "interface": shapes.interface_of(schema.ActorSchema.of(classes[name])) if name in classes else None,
+            "history": schema_guard.history_in(record, name).encode().decode(),
+            "interface": schemas.interface_of(definition.ActorDefinition.of(classes[name]))
+            if name in classes
+            else None,
             "reminders": None if methods is None else sorted(methods),
             "elsewhere": is_hosted and name not in classes,
             "types": sorted(classes),
@@ -169,25 +171,25 @@ class StateService(StateServiceBase):
     async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
         """Migrate a page of actors. The token has the epoch of the first page, and what the pages so far have found."""
         store, name, registry = self._store(), _type(request.type), self._parts.actors._durable()  # noqa: SLF001 - not public
-        from orbit_net._cluster.actors.durable import migration, shape_guard  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable import migration, schema_guard  # noqa: PLC0415 - see the class
 
-        shapes, token = registry.shapes, _TOKEN.fullmatch(request.page_token)
+        schemas, token = registry.schemas, _TOKEN.fullmatch(request.page_token)
         if request.page_token and token is None:
             raise GRPCError(Status.INVALID_ARGUMENT, "the page token is not that of a migration")
-        if name not in shapes.shapes:
+        if name not in schemas.schemas:
             text = f"{self._parts.node_id} has no class with state for {name}; connect to a node that hosts the type"
             raise GRPCError(Status.FAILED_PRECONDITION, text)
         with _reading(), _recorded():
-            await shapes.admit_all(store)
-            history = shape_guard.history_in(await store.load(shape_guard.record_of(name)), name)
+            await schemas.admit_all(store)
+            history = schema_guard.history_in(await store.load(schema_guard.record_of(name)), name)
             epoch, marks, after = (history.epoch, "", "") if token is None else (int(token[1]), token[2], token[3])
-            await self._require_one_schema(name, shapes.digests[name])
-            await shapes.admit(store, name)
-            actor_schema = shapes.schemas[name]
-            if history.needs_hook(shapes.shapes[name]):
+            await self._require_one_schema(name, schemas.digests[name])
+            await schemas.admit(store, name)
+            definition = schemas.definitions[name]
+            if history.needs_hook(schemas.schemas[name]):
                 text = f"cannot migrate {name}: it has no upgrade_state, so unconverted values would get its version"
                 raise GRPCError(Status.FAILED_PRECONDITION, text)
-            page = await migration.migrate_page(store, name, actor_schema, after, self._migrate)
+            page = await migration.migrate_page(store, name, definition, after, self._migrate)
             marks = "f" * ("f" in marks or bool(page.failures)) + "u" * ("u" in marks or page.has_unknown)
             response = MigrateStateResponse(checked=page.checked, migrated=page.migrated, failures=page.failures)
             if page.after:
@@ -195,13 +197,13 @@ class StateService(StateServiceBase):
             elif "f" in marks:
                 response.earlier_schemas = max(len(history.entries) - 1, 0)
             else:
-                await self._require_one_schema(name, shapes.digests[name])
-                left = await migration.retire(store, name, shapes.shapes[name], epoch, has_unknown="u" in marks)
+                await self._require_one_schema(name, schemas.digests[name])
+                left = await migration.retire(store, name, schemas.schemas[name], epoch, has_unknown="u" in marks)
                 if left is None:
                     text = f"a node with another class of {name} has started during the migration; run it again"
                     raise GRPCError(Status.ABORTED, text)
                 response.earlier_schemas = left
-                await shapes.refresh(store)
+                await schemas.refresh(store)
                 _log.info("an operator at %s has migrated the actors of %s", current_call().peer, name)
         return response
 

@@ -16,7 +16,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.directory.placement import can_host
 from orbit_net._cluster.node.directories import JoinedDirectory
 from orbit_net._cluster.node.peer_probe import peer_channels, peer_stores, store_reports
-from orbit_net._cluster.node.schemas import shapes_of
+from orbit_net._cluster.node.schemas import schemas_of
 from orbit_net._cluster.node.store_rules import Outage, next_outage, outage_grace
 from orbit_net.model import AddressableReference, NoKey
 
@@ -72,8 +72,8 @@ class StoreHost:
 
     async def reload_actors(self) -> None:
         """Deactivate the durable actors, so that their next calls load their records."""
-        if (shapes := shapes_of(self._parts)) is not None:
-            shapes.invalidate()
+        if (schemas := schemas_of(self._parts)) is not None:
+            schemas.invalidate()
         await self._for_actors(self._durable_types(), self._parts.actors.actors.deactivate)
 
     async def _for_actors(self, types: Collection[str], action: Callable[[AddressableReference], None]) -> None:

@@ -15,11 +15,11 @@ import typer
 
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.actors.actor_type import is_typed, name_of
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.deployment import Check, Deployed
-from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net._cluster.actors.durable.schema_file import Schemas, read_schemas, with_current, write_schemas
-from orbit_net._cluster.actors.durable.shape_history import History
-from orbit_net._cluster.actors.durable.shapes import interface_of, shape_of
+from orbit_net._cluster.actors.durable.schema_history import History
+from orbit_net._cluster.actors.durable.schemas import interface_of, schema_of
 from orbit_net._cluster.node.application import call_factory, find_application, is_lifespan, yielded
 from orbit_net._tools.cli.backup_files import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
@@ -68,13 +68,13 @@ def check(
     """
     if bool(target) == (file is not None) or (write and file is None):
         raise CommandError("give either a TARGET, or --file with or without --write", 2)
-    schemas = _schemas_of(application, config)
+    definitions = _definitions_of(application, config)
     if file is None:
-        found = anyio.run(_check_cluster, target, connection, schemas)
+        found = anyio.run(_check_cluster, target, connection, definitions)
     else:
-        found = _check_file(file, schemas, write=write, strict=strict)
+        found = _check_file(file, definitions, write=write, strict=strict)
     errors, warnings = ([one for lines in part.values() for one in lines] for part in (found.errors, found.warnings))
-    types, at_fault = sorted(name for name, one in schemas.items() if one.stateful), found.at_fault(strict=strict)
+    types, at_fault = sorted(name for name, one in definitions.items() if one.stateful), found.at_fault(strict=strict)
     if json:
         print(json_format.dumps({"types": types, "errors": errors, "warnings": warnings}))
     else:
@@ -86,7 +86,7 @@ def check(
     return int(bool(at_fault))
 
 
-def _schemas_of(application: str, config: Path | None) -> dict[str, ActorSchema]:
+def _definitions_of(application: str, config: Path | None) -> dict[str, ActorDefinition]:
     """Import an application, and return the schemas of its classes. A lifespan is entered, but no node is opened."""
     try:
         with TemporaryDirectory() as folder:
@@ -103,15 +103,15 @@ def _schemas_of(application: str, config: Path | None) -> dict[str, ActorSchema]
         else:
             given = found if isinstance(found, list | tuple) else [found]
             classes = {name_of(one): one for one in given if isinstance(one, type) and is_typed(one)}
-        schemas = {name: ActorSchema.of(one) for name, one in classes.items()}
-        shapes = [shape_of(one) for one in schemas.values() if one.stateful]
+        definitions = {name: ActorDefinition.of(one) for name, one in classes.items()}
+        schemas = [schema_of(one) for one in definitions.values() if one.stateful]
     except Exception as error:  # from the application's module too, and status 1 would mean that it is incompatible
         cause = error if isinstance(error, ConfigurationError) else f"{type(error).__name__}: {error}"
         hint = "; pass a node's file with --config" * (config is None and "[security]" in str(cause))
         raise CommandError(f"cannot load {application}: {cause}{hint}", 2) from error
-    if not shapes:
+    if not schemas:
         raise CommandError(f"{application} has no Actor class with state", 2)
-    return schemas
+    return definitions
 
 
 async def _yielded_by(lifespan: Any) -> Any:
@@ -119,10 +119,12 @@ async def _yielded_by(lifespan: Any) -> Any:
         return yielded(found)
 
 
-async def _check_cluster(target: str, connection: ConnectionOptions, schemas: Mapping[str, ActorSchema]) -> Check:
+async def _check_cluster(
+    target: str, connection: ConnectionOptions, definitions: Mapping[str, ActorDefinition]
+) -> Check:
     try:
         async with any_member(target, connection) as channel:
-            return await check_cluster(StateServiceStub(channel, **connection.for_calls()), schemas)
+            return await check_cluster(StateServiceStub(channel, **connection.for_calls()), definitions)
     except CommandError as error:
         raise CommandError(str(error), 2) from error
     except RpcError as error:
@@ -131,21 +133,23 @@ async def _check_cluster(target: str, connection: ConnectionOptions, schemas: Ma
         raise
 
 
-def _check_file(file: Path, schemas: Mapping[str, ActorSchema], *, write: bool, strict: bool) -> Check:
+def _check_file(file: Path, definitions: Mapping[str, ActorDefinition], *, write: bool, strict: bool) -> Check:
     types, interfaces = Schemas({}, {}) if write and not file.exists() else read_file(file)
     deployed = {
         name: Deployed(types.get(name, History()), interfaces.get(name), interfaces.get(name, {}).get("reminders"))
         for name in {*types, *interfaces}
     }
-    found = Check(schemas, deployed, f"--file {file}")
+    found = Check(definitions, deployed, f"--file {file}")
     updated = Schemas(dict(types), {name: one for name, one in interfaces.items() if name in types})
     outdated = []
-    for name, schema in sorted(schemas.items()):
-        interface = updated.interfaces[name] = interface_of(schema)
-        if schema.stateful:
-            shape = shape_of(schema)
-            updated.types[name] = with_current(found.histories[name], shape)
-            earlier = shape["methods"].keys() & interfaces.get(name, interface)["reminders"]  # they may still be stored
+    for name, definition in sorted(definitions.items()):
+        interface = updated.interfaces[name] = interface_of(definition)
+        if definition.stateful:
+            schema = schema_of(definition)
+            updated.types[name] = with_current(found.histories[name], schema)
+            earlier = (
+                schema["methods"].keys() & interfaces.get(name, interface)["reminders"]
+            )  # they may still be stored
             interface["reminders"] = sorted(earlier.union(interface["reminders"]))
         old, new = types.get(name, History()), updated.types.get(name, History())
         # A file of 0.4.0 gains interfaces and steps with its next change, so that an upgrade fails no build.

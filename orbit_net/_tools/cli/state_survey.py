@@ -7,11 +7,11 @@ from urllib.parse import unquote
 
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.strict_json import read_json
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.deployment import Check, Deployed
 from orbit_net._cluster.actors.durable.editable import from_editable
-from orbit_net._cluster.actors.durable.schema import ActorSchema
-from orbit_net._cluster.actors.durable.shape_history import decode_history
-from orbit_net._cluster.actors.durable.shapes import shape_of
+from orbit_net._cluster.actors.durable.schema_history import decode_history
+from orbit_net._cluster.actors.durable.schemas import schema_of
 from orbit_net._cluster.state.listing import LAST
 from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.node import CheckSchemaRequest, GetStateRequest, ListActorsRequest
@@ -23,16 +23,16 @@ _MAX_BYTES: Final = 16 << 20
 _PAGE: Final = 25
 
 
-async def check_cluster(stub: StateServiceStub, schemas: Mapping[str, ActorSchema]) -> Check:
+async def check_cluster(stub: StateServiceStub, definitions: Mapping[str, ActorDefinition]) -> Check:
     """Check classes against a cluster. Raises :class:`RpcError`."""
     deployed: dict[str, Deployed] = {}
-    names, without_history = sorted({*schemas, *await _stored_types(stub)}), []
+    names, without_history = sorted({*definitions, *await _stored_types(stub)}), []
     for name in names:
         facts = await _facts(stub, name)
-        is_stateful = name in schemas and schemas[name].stateful
+        is_stateful = name in definitions and definitions[name].stateful
         if facts is None:
             deployed[name] = Deployed()
-        elif name in schemas or not facts["elsewhere"]:
+        elif name in definitions or not facts["elsewhere"]:
             deployed[name] = Deployed(decode_history(facts["history"].encode()), facts["interface"], facts["reminders"])
             names += [one for one in facts["types"] if one not in names]
         else:
@@ -40,9 +40,9 @@ async def check_cluster(stub: StateServiceStub, schemas: Mapping[str, ActorSchem
         await _read_states(stub, name, deployed[name], MAX_ACTORS if is_stateful else 1)
         if is_stateful and not deployed[name].history.entries:
             without_history.append((name, facts is None))
-    found = Check(schemas, deployed, "--config FILE")
+    found = Check(definitions, deployed, "--config FILE")
     for name, is_partial in without_history:
-        response = await stub.check_schema(CheckSchemaRequest(type=name, json=json.dumps(shape_of(schemas[name]))))
+        response = await stub.check_schema(CheckSchemaRequest(type=name, json=json.dumps(schema_of(definitions[name]))))
         found.errors[name] += response.errors
         found.warnings[name] += response.warnings
         if is_partial and not response.errors:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import duration
 from orbit_net._cluster.actors.chain import calling
-from orbit_net._cluster.actors.durable.schema import TRANSACTIONAL
+from orbit_net._cluster.actors.durable.definition import TRANSACTIONAL
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net.errors import ConfigurationError
 

@@ -22,8 +22,8 @@ from orbit_net._cluster.actors.durable.compiled import compiled
 from orbit_net._cluster.actors.durable.conversion import (
     IGNORE_UNKNOWN,
     Converter,
+    Layout,
     Mismatch,
-    Shape,
     checked,
     unexpected,
     visiting,
@@ -103,9 +103,9 @@ def _former_names(hint: Any, place: str, *, is_item: bool = False) -> Iterator[s
         yield from _former_names(one, place, is_item=is_item)
 
 
-def _check_tag(shape: Shape, value: Any) -> None:
-    if (tag := tag_of(value)) not in (None, shape.name) and not is_reshaped(value) and not member_of(value):
-        raise renamed(str(tag), shape.name)
+def _check_tag(layout: Layout, value: Any) -> None:
+    if (tag := tag_of(value)) not in (None, layout.name) and not is_reshaped(value) and not member_of(value):
+        raise renamed(str(tag), layout.name)
 
 
 def renamed(tag: str, expected: str) -> Mismatch:
@@ -115,29 +115,29 @@ def renamed(tag: str, expected: str) -> Mismatch:
 
 
 def _object_reader(
-    shape: Shape, fields: Mapping[str, Converter], keys: Mapping[str, str], required: Collection[str]
+    layout: Layout, fields: Mapping[str, Converter], keys: Mapping[str, str], required: Collection[str]
 ) -> Callable[[Any], tuple[dict[str, Any], dict[str, Any] | None]]:
     """Return a function from a JSON object to the values of its known fields, and the JSON of the others or None.
 
     ``keys`` has the key in that object of each field.
     """
     readers = [(name, keys[name], f".{keys[name]}", one.plain, one.decode) for name, one in fields.items()]
-    name, needed, known = shape.kind.__name__, frozenset(required), {*keys.values(), INLINE}
+    name, needed, known = layout.kind.__name__, frozenset(required), {*keys.values(), INLINE}
 
     def read(value: Any) -> tuple[dict[str, Any], dict[str, Any] | None]:
         if type(value) is not dict:
             if not isinstance(value, dict):
                 raise unexpected(f"an object for {name}", value)
-            if shape.fields is not None:
-                _check_tag(shape, value)
+            if layout.fields is not None:
+                _check_tag(layout, value)
         given, unknown = {}, None
         for field, key, step, plain, decode in readers:
             if key in value:
                 one = value[key]
                 given[field] = one if type(one) is plain else within(step, decode, one)
         if len(given) != len(value):
-            if shape.fields is not None:
-                _check_tag(shape, value)
+            if layout.fields is not None:
+                _check_tag(layout, value)
             unknown = {key: one for key, one in value.items() if key not in known} or None
             if unknown and visitor.get() is None:
                 raise Mismatch(f"{name} has no field {next(iter(unknown))!r:.80}")
@@ -172,8 +172,8 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         if one.default is not _MISSING or one.default_factory is not _MISSING
     }
     keys = stored_names(kind, fields)
-    shape = Shape(kind, name_of(kind), tuple(keys.values()), _defaults(fields, keys, makers))
-    read = _object_reader(shape, fields, keys, [one.name for one in declared if one.init and one.name not in makers])
+    layout = Layout(kind, name_of(kind), tuple(keys.values()), _defaults(fields, keys, makers))
+    read = _object_reader(layout, fields, keys, [one.name for one in declared if one.init and one.name not in makers])
     later = [one.name for one in declared if not one.init]
     writers = [(name, keys[name], f".{name}", one.plain, one.encode) for name, one in fields.items()]
     names, has_dict = frozenset(fields), any("__dict__" in vars(one) for one in kind.__mro__)
@@ -196,7 +196,7 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
             else:
                 visiting(IGNORE_UNKNOWN, verify, value, written)
         if active is not None:
-            active.encoded(shape, value, written)
+            active.encoded(layout, value, written)
         return written
 
     def verify(value: Any, written: Any) -> None:
@@ -226,10 +226,10 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
             for name in shared.keys() - vars(made).keys():
                 vars(made)[name] = deepcopy(shared[name])
         if (active := visitor.get()) is not None:
-            active.decoded(shape, made, unknown)
+            active.decoded(layout, made, unknown)
         return made
 
-    general = Converter(encode, decode, shape=shape)
+    general = Converter(encode, decode, layout=layout)
     if reads_back or later or not fields:
         return general
     return compiled(general, fields, checks_attributes=checks_attributes)
@@ -255,7 +255,7 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
     """Return the converter of a ``NamedTuple``, an array whose last items may be missing if they have defaults."""
     makers = {name: partial(deepcopy, default) for name, default in kind._field_defaults.items()}
     keys = stored_names(kind, fields)
-    shape = Shape(kind, name_of(kind), tuple(keys.values()), _defaults(fields, keys, makers))
+    layout = Layout(kind, name_of(kind), tuple(keys.values()), _defaults(fields, keys, makers))
     items = [(f"[{index}]", one) for index, one in enumerate(fields.values())]
     count = len(items)
 
@@ -267,7 +267,7 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
             for (step, item), one in zip(items, value, strict=True)
         ]
         if (active := visitor.get()) is not None:
-            active.encoded(shape, value, written)
+            active.encoded(layout, value, written)
         return written
 
     def decode(value: Any) -> Any:
@@ -276,7 +276,7 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
         if not is_array or len(value) < count - len(makers) or (len(value) > count and active is None):
             raise unexpected(f"{count} items", value)
         if type(value) is not list:
-            _check_tag(shape, value)
+            _check_tag(layout, value)
         given = [
             one if type(one) is item.plain else within(step, item.decode, one)
             for (step, item), one in zip(items, value, strict=False)
@@ -285,10 +285,10 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
             given += [makers[name]() for name in kind._fields[len(given) :]]
         made = kind._make(given)
         if active is not None:
-            active.decoded(shape, made, list(value[count:]) or None)
+            active.decoded(layout, made, list(value[count:]) or None)
         return made
 
-    return Converter(encode, decode, shape=shape)
+    return Converter(encode, decode, layout=layout)
 
 
 def required_keys(kind: Any) -> list[str]:
@@ -304,32 +304,32 @@ def required_keys(kind: Any) -> list[str]:
 
 def of_typed_dict(kind: Any, fields: Mapping[str, Converter]) -> Converter:
     """Return the converter of a ``TypedDict``. Its values have no class, so they are never tagged."""
-    shape, required = Shape(kind, ""), required_keys(kind)
+    layout, required = Layout(kind, ""), required_keys(kind)
     keys = stored_names(kind, fields)
-    read = _object_reader(shape, fields, keys, required)
+    read = _object_reader(layout, fields, keys, required)
     writers = {keys[name]: one._replace(decode=one.encode) for name, one in fields.items()}
-    write = _object_reader(shape, writers, {key: name for name, key in keys.items()}, [keys[one] for one in required])
+    write = _object_reader(layout, writers, {key: name for name, key in keys.items()}, [keys[one] for one in required])
 
     def encode(value: Any) -> Any:
         if isinstance(value, dict) and not value.keys() <= fields.keys():
             raise Mismatch(f"{kind.__name__} has no field {next(one for one in value if one not in fields)!r:.80}")
         written = write(value)[0]
         if (active := visitor.get()) is not None:
-            active.encoded(shape, value, written)
+            active.encoded(layout, value, written)
         return written
 
     def decode(value: Any) -> Any:
         made, unknown = read(value)
         if (active := visitor.get()) is not None:
-            active.decoded(shape, made, unknown)
+            active.decoded(layout, made, unknown)
         return made
 
-    return Converter(encode, decode, shape=shape)
+    return Converter(encode, decode, layout=layout)
 
 
 def of_message(kind: Any, *, stored: bool) -> Converter:
     """Return the converter of a protobuf message to and from ProtoJSON."""
-    shape = Shape(kind, name_of(kind))
+    layout = Layout(kind, name_of(kind))
     values = (dict, list, str, int, float, bool)  # well-known types are not objects
     if issubclass(kind, betterproto2.Message):
         to_json, from_json = kind.to_dict, kind.from_dict
@@ -369,12 +369,12 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
             if not names:
                 written = _sorted(written)  # equal messages must give equal text, and Google's maps have no order
         if (active := visitor.get()) is not None:
-            active.encoded(shape, value, written)
+            active.encoded(layout, value, written)
         return written
 
     def decode(value: Any) -> Any:
         if type(value) is not dict or INLINE in value:
-            _check_tag(shape, value)
+            _check_tag(layout, value)
             if isinstance(value, dict):
                 value = {name: one for name, one in value.items() if name != INLINE}
         active, unknown = visitor.get(), None
@@ -389,10 +389,10 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
                 unknown = Parsed(value, known)
                 _located(read_known, without_dropped_names(value, known))
         if active is not None:
-            active.decoded(shape, made, unknown)
+            active.decoded(layout, made, unknown)
         return made
 
-    return Converter(encode, decode, shape=shape)
+    return Converter(encode, decode, layout=layout)
 
 
 def _reject_stored_names(kind: Any) -> None:

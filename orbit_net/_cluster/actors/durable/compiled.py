@@ -40,11 +40,11 @@ _CONVERSION = """\
 
 def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attributes: bool) -> Converter:
     """Return a faster form of a dataclass's converter. The names of ``fields`` are identifiers."""
-    shape, names = general.shape, list(fields)
-    assert shape is not None
-    keys = shape.fields or ()
-    namespace: dict[str, Any] = {"general": general, "kind": shape.kind, "visitor": visitor.get, "Mismatch": Mismatch}
-    namespace |= {"below": below, "TaggedDict": TaggedDict, "tag": shape.name, "names": frozenset(names)}
+    layout, names = general.layout, list(fields)
+    assert layout is not None
+    keys = layout.fields or ()
+    namespace: dict[str, Any] = {"general": general, "kind": layout.kind, "visitor": visitor.get, "Mismatch": Mismatch}
+    namespace |= {"below": below, "TaggedDict": TaggedDict, "tag": layout.name, "names": frozenset(names)}
     for index, one in enumerate(fields.values()):
         namespace |= {f"plain{index}": one.plain, f"encode{index}": one.encode, f"decode{index}": one.decode}
 
@@ -60,7 +60,7 @@ def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attr
             ),
             result=result,
         )
-        exec(compile(source, f"<converter of {shape.name}>", "exec"), namespace)
+        exec(compile(source, f"<converter of {layout.name}>", "exec"), namespace)
         return namespace[direction]
 
     is_instance = "type(value) is kind" + (" and names.issuperset(value.__dict__)" if checks_attributes else "")
@@ -68,7 +68,7 @@ def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attr
         f"(type(value) is dict or type(value) is TaggedDict and value.tag == tag) and len(value) == {len(names)}"
     )
     items = ", ".join(f"{key!r}: v{index}" for index, key in enumerate(keys))
-    is_positional = list(inspect.getfullargspec(shape.kind).args[1:]) == names  # which is faster
+    is_positional = list(inspect.getfullargspec(layout.kind).args[1:]) == names  # which is faster
     arguments = ", ".join(f"v{index}" if is_positional else f"{name}=v{index}" for index, name in enumerate(names))
     encode = define("encode", is_instance, names, "value.{}", f"{{{items}}}")
-    return Converter(encode, define("decode", is_object, keys, "value[{!r}]", f"kind({arguments})"), shape=shape)
+    return Converter(encode, define("decode", is_object, keys, "value[{!r}]", f"kind({arguments})"), layout=layout)

@@ -35,7 +35,7 @@ class Mismatch(ValueError):
 
 
 @dataclass(eq=False, slots=True)
-class Shape:
+class Layout:
     """A dataclass, ``NamedTuple``, ``TypedDict`` or protobuf message.
 
     ``fields`` are the stored names, or None if its JSON need not have every field. ``defaults`` returns the JSON of
@@ -57,18 +57,18 @@ class Converter(NamedTuple):
     encode: Callable[[Any], Any]
     decode: Callable[[Any], Any]
     plain: type | None = None
-    shape: Shape | None = None
+    layout: Layout | None = None
 
 
 class Visitor:
-    """Is called for each object with a :class:`Shape`. Without a visitor, unknown fields are an error."""
+    """Is called for each object with a :class:`Layout`. Without a visitor, unknown fields are an error."""
 
     __slots__ = ()
 
-    def decoded(self, shape: Shape, value: Any, unknown: Any) -> None:
+    def decoded(self, layout: Layout, value: Any, unknown: Any) -> None:
         """Receive a new object, and the JSON of the fields that its class does not have, or None."""
 
-    def encoded(self, shape: Shape, value: Any, written: Any) -> None:
+    def encoded(self, layout: Layout, value: Any, written: Any) -> None:
         """Receive an object and its JSON, which may be changed in place."""
 
     def decimal_text(self, value: Decimal) -> str:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.interfaces import broken_calls
-from orbit_net._cluster.actors.durable.shape_guard import Review, gap_text, how_to_accept
-from orbit_net._cluster.actors.durable.shape_history import History, errors_in, text_of
-from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare
-from orbit_net._cluster.actors.durable.shapes import digest, field_names, interface_of, shape_of
+from orbit_net._cluster.actors.durable.schema_guard import Review, gap_text, how_to_accept
+from orbit_net._cluster.actors.durable.schema_history import History, errors_in, text_of
+from orbit_net._cluster.actors.durable.schema_rules import Finding, Verdict, compare
+from orbit_net._cluster.actors.durable.schemas import digest, field_names, interface_of, schema_of
 from orbit_net._cluster.actors.durable.upgrade_steps import (
     expected_gaps,
     hook_failures,
@@ -23,8 +23,8 @@ from orbit_net._cluster.actors.durable.upgrade_steps import (
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
-    from orbit_net._cluster.actors.durable.shapes import ActorShape, Interface
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
+    from orbit_net._cluster.actors.durable.schemas import ActorSchema, Interface
 
 _MAX_SHOWN: Final = 3
 
@@ -34,7 +34,7 @@ class Deployed:
     """The facts about one type, from a cluster or a schema file.
 
     Attributes:
-        history: Its shapes.
+        history: Its schemas.
         interface: The methods of the previous release, if known.
         reminders: The methods that have reminders, if known.
         states: The version and the JSON of some actors by their IDs. None for a file.
@@ -56,23 +56,25 @@ class Deployed:
 class Check:
     """The errors and warnings by type, and the histories after the deployment. ``option`` ends ``state accept``."""
 
-    def __init__(self, schemas: Mapping[str, ActorSchema], deployed: Mapping[str, Deployed], option: str) -> None:
+    def __init__(
+        self, definitions: Mapping[str, ActorDefinition], deployed: Mapping[str, Deployed], option: str
+    ) -> None:
         self._option = option
-        self.errors: dict[str, list[str]] = {name: [] for name in sorted({*schemas, *deployed})}
+        self.errors: dict[str, list[str]] = {name: [] for name in sorted({*definitions, *deployed})}
         self.warnings: dict[str, list[str]] = {name: [] for name in self.errors}
         self.sampled = {name: len(one.states) for name, one in deployed.items() if one.states and not one.is_complete}
         """The number of actors that were read, for each type that has more."""
         self.histories: dict[str, History] = {}
-        shapes = {name: shape_of(one) for name, one in schemas.items() if one.stateful}
-        new = {name: one for name, one in shapes.items() if deployed.get(name, Deployed()).is_empty}
+        schemas = {name: schema_of(one) for name, one in definitions.items() if one.stateful}
+        new = {name: one for name, one in schemas.items() if deployed.get(name, Deployed()).is_empty}
         for name in self.errors:
             old = deployed.get(name, Deployed())
-            if name in shapes:
-                self._state(name, schemas[name], shapes[name], old)
+            if name in schemas:
+                self._state(name, definitions[name], schemas[name], old)
             elif not old.is_empty:
                 self._left_behind(name, old, new)
-            if (interface := old.interface or old.history.previous) and (name in schemas or old.is_empty):
-                current = interface_of(schemas[name]) if name in schemas else {"methods": {}}
+            if (interface := old.interface or old.history.previous) and (name in definitions or old.is_empty):
+                current = interface_of(definitions[name]) if name in definitions else {"methods": {}}
                 self._warn(name, broken_calls(interface, current))
 
     def at_fault(self, *, strict: bool) -> list[str]:
@@ -89,50 +91,50 @@ class Check:
             self.errors[name] += [text_of(name, one) for one in findings]
             self.errors[name].append(f"If no actor is affected, run: {how_to_accept(name, code, self._option)}")
 
-    def _left_behind(self, name: str, old: Deployed, new: Mapping[str, ActorShape]) -> None:
+    def _left_behind(self, name: str, old: Deployed, new: Mapping[str, ActorSchema]) -> None:
         history, states = old.history, [state for _, state in (old.states or {}).values() if isinstance(state, dict)]
         members = _members(history.previous) if history.previous else set[str]().union(*states)
-        if alike := [other for other, shape in new.items() if members & _members(shape)]:
+        if alike := [other for other, schema in new.items() if members & _members(schema)]:
             example = f"its actors would be left behind, and those of {' and '.join(alike)} would start empty"
             self._fail(name, history, [Finding("renamed-type", name, example)])
         else:
             self._warn(name, [Finding("removed-type", name, "it is not among the classes with state")])
 
-    def _state(self, name: str, schema: ActorSchema, shape: ActorShape, old: Deployed) -> None:
+    def _state(self, name: str, definition: ActorDefinition, schema: ActorSchema, old: Deployed) -> None:
         previous, found = (
             old.history.previous,
-            Review(None, old.history, [] if old.is_empty else old.history.findings(shape)),
+            Review(None, old.history, [] if old.is_empty else old.history.findings(schema)),
         )
         if old.states is not None:
-            found = found.for_reminders(shape, old.reminders)
-        found = found.after_approval(shape)
-        history, gaps = review_steps(found.history, schema, shape)
+            found = found.for_reminders(schema, old.reminders)
+        found = found.after_approval(schema)
+        history, gaps = review_steps(found.history, definition, schema)
         self.histories[name] = history
         self.errors[name] += found.errors(name, self._option, old.reminders)
         findings = [
             one for one in found.findings if not one.method or old.reminders is None or one.method in old.reminders
         ]
         failures = [one for one in findings if one.verdict is Verdict.FAILURE]
-        failures += [one for one in hook_failures(history, schema, shape) if not history.has_accepted(one)]
+        failures += [one for one in hook_failures(history, definition, schema) if not history.has_accepted(one)]
         # The others have failed before this deployment, or stem from a release that was rolled back.
         earlier = history.findings(previous) if previous else []
         caused = [one for one in failures if one not in earlier]
         if old.reminders is None:
             self._warn(name, [one for one in caused if one.method.startswith("_")])
             caused = [one for one in caused if not one.method]
-        reader = copy(schema)
+        reader = copy(definition)
         reader.gaps = [(one, gap_text(name, one, self._option)) for one in gaps]
         unreadable = _unreadable(reader, old.states or {})
         self.errors[name] += unreadable
-        expected = [] if errors_in(findings) else expected_gaps(history, schema, gaps)
+        expected = [] if errors_in(findings) else expected_gaps(history, definition, gaps)
         if old.is_complete:  # the records have decided, but the running release may save others
-            running = replace(history, entries=tuple(one for one in history.entries if one.shape == previous))
-            possible = running.findings(shape) + hook_failures(running, schema, shape)
+            running = replace(history, entries=tuple(one for one in history.entries if one.schema == previous))
+            possible = running.findings(schema) + hook_failures(running, definition, schema)
             if unreadable:
                 self.errors[name] += [text_of(name, one) for one in caused if not one.method]
             else:
                 self._warn(name, [one for one in possible if one in caused and not one.method])
-                self._warn(name, [one.finding for one in expected_gaps(running, schema, expected)])
+                self._warn(name, [one.finding for one in expected_gaps(running, definition, expected)])
             self._fail(name, history, [one for one in caused if one.method])
         else:
             self._fail(name, history, caused)
@@ -140,39 +142,39 @@ class Check:
             self.errors[name] += [gap_text(name, one, self._option) for one in expected]
         self._warn(name, [one for one in findings if one.verdict is Verdict.WARNING and one not in earlier])
         if not (old.is_empty or self.errors[name]):
-            if schema.is_strict:
-                self._fail(name, history, hook_leftovers(history, schema, shape))
+            if definition.is_strict:
+                self._fail(name, history, hook_leftovers(history, definition, schema))
             else:
-                self._warn(name, hook_leftovers(history, schema, shape))
-            self.warnings[name] += _reused_versions(name, old, shape)
-        self._warn(name, hook_warnings(History() if self.errors[name] else history, schema))
+                self._warn(name, hook_leftovers(history, definition, schema))
+            self.warnings[name] += _reused_versions(name, old, schema)
+        self._warn(name, hook_warnings(History() if self.errors[name] else history, definition))
         if previous is not None and not self.errors[name]:
-            self._warn(name, _rollback(previous, shape, interface_of(schema)["reminders"]))
+            self._warn(name, _rollback(previous, schema, interface_of(definition)["reminders"]))
 
 
-def _members(shape: ActorShape) -> set[str]:
+def _members(schema: ActorSchema) -> set[str]:
     """Return the names of a type's methods and of the fields of its state."""
-    return {*shape["methods"], *field_names(shape)}
+    return {*schema["methods"], *field_names(schema)}
 
 
-def _reused_versions(name: str, old: Deployed, shape: ActorShape) -> list[str]:
+def _reused_versions(name: str, old: Deployed, schema: ActorSchema) -> list[str]:
     """Return a warning if a new class reads actors that a release has saved which was then rolled back."""
-    if (previous := old.history.previous) is None or old.history.has(shape):
+    if (previous := old.history.previous) is None or old.history.has(schema):
         return []
     return [
         f"{name}: actors are stored in version {version} of a release that was rolled back, and are read as they are. "
         "If this class gives that version another meaning, keep that release's step, and use the next version"
         for version in sorted({version for version, _ in (old.states or {}).values()})
-        if previous["version"] < version == shape["version"]
+        if previous["version"] < version == schema["version"]
     ]
 
 
-def _unreadable(schema: ActorSchema, states: Mapping[str, tuple[int, Any]]) -> list[str]:
+def _unreadable(definition: ActorDefinition, states: Mapping[str, tuple[int, Any]]) -> list[str]:
     found = []
     for actor, (version, state) in states.items():
         try:
             if state is not None:
-                schema.state.known(schema.upgraded_json(state, version))
+                definition.state.known(definition.upgraded_json(state, version))
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the hook may raise anything
             cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {error!r}"
             found.append(f"{actor} could not be read: {cause}")
@@ -180,9 +182,9 @@ def _unreadable(schema: ActorSchema, states: Mapping[str, tuple[int, Any]]) -> l
     return found[:_MAX_SHOWN] + [f"{more} more actors could not be read"] * (more > 0)
 
 
-def _rollback(previous: ActorShape, shape: ActorShape, reminders: Collection[str]) -> list[Finding]:
+def _rollback(previous: ActorSchema, schema: ActorSchema, reminders: Collection[str]) -> list[Finding]:
     return [
         Finding("rollback", one.path, one.example)
-        for one in compare(shape, previous)
+        for one in compare(schema, previous)
         if one.verdict in (Verdict.ERROR, Verdict.FAILURE) and not one.target and one.method in ("", *reminders)
     ]

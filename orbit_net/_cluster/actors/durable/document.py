@@ -18,7 +18,7 @@ from orbit_net._cluster.actors.durable.tags import with_tags
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._cluster.actors.durable.state import StoredState
 
 FORMAT: Final = 1
@@ -85,9 +85,9 @@ def parse_record(data: bytes) -> dict[str, Any]:
     return stored
 
 
-def read_document(stored: Mapping[str, Any], schema: ActorSchema) -> Document:
+def read_document(stored: Mapping[str, Any], definition: ActorDefinition) -> Document:
     """Convert a parsed record, and upgrade its state. Raises :class:`Mismatch`, or the error of the upgrade hook."""
     with expecting_document():
         state, version = with_tags(stored["state"], stored.get("tags")), int(stored["schema"])
         reminders, receipts = read_reminders(stored), read_receipts(stored)
-    return Document(None if state is None else schema.upgraded(state, version), reminders, receipts)
+    return Document(None if state is None else definition.upgraded(state, version), reminders, receipts)

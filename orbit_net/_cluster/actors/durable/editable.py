@@ -19,7 +19,7 @@ from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
 
 _VALUE: Final = "$value"
 
@@ -50,22 +50,22 @@ def from_editable(value: Any) -> Any:
     return with_tags(value, tag)
 
 
-def validated(schema: ActorSchema, edited: Any, version: int, stored: Any) -> StoredState:
+def validated(definition: ActorDefinition, edited: Any, version: int, stored: Any) -> StoredState:
     """Return an edited state of a schema ``version`` as its class would write it.
 
     A field that the class lacks cannot be checked, so it is accepted only if the ``stored`` state has it with that
     value. A field of the state itself may be left out only if its default changes nothing, since a put is easily
     taken for a patch. Raises :class:`Mismatch`, or the error of the upgrade hook.
     """
-    if version > schema.version:
+    if version > definition.version:
         raise Mismatch(
-            f"it has schema version {version}, and the class has only {schema.version}; "
-            f'convert the state, and set "schema" to {schema.version}'
+            f"it has schema version {version}, and the class has only {definition.version}; "
+            f'convert the state, and set "schema" to {definition.version}'
         )
-    data = schema.upgraded_json(from_editable(edited), version)
-    if version < schema.version:
-        schema.state.completed(data)  # only this sees which values the hook has rebuilt
-    codec, unknown, tree = schema.state, UnknownFields(), tags_of(data)
+    data = definition.upgraded_json(from_editable(edited), version)
+    if version < definition.version:
+        definition.state.completed(data)  # only this sees which values the hook has rebuilt
+    codec, unknown, tree = definition.state, UnknownFields(), tags_of(data)
     given = StoredState(within("state", stored_json, data), "" if tree is None else write_json(tree))
     state = codec.read(given, unknown)
     whole = codec.write_derived(Derived(unknown.objects), state, unknown, state)

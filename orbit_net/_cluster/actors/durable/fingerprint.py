@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
     from decimal import Decimal
 
-    from orbit_net._cluster.actors.durable.conversion import Shape
-    from orbit_net._cluster.actors.durable.schema import MethodSchema
+    from orbit_net._cluster.actors.durable.conversion import Layout
+    from orbit_net._cluster.actors.durable.definition import MethodDefinition
     from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 
 _GENERATED: Final = re.compile(r'"(\d{4}-\d\d-\d\dT[\d:.+\-Z]+|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})"')
@@ -39,17 +39,17 @@ class _Omission(Visitor):
         self._only = only
         self.omitted: dict[tuple[type, str], None] = {}
 
-    def encoded(self, shape: Shape, value: Any, written: Any) -> None:
+    def encoded(self, layout: Layout, value: Any, written: Any) -> None:
         if self._unknown is not None:
-            self._unknown.encoded(shape, value, written)
-        defaults, fields = visiting(_Omission(None), shape.defaults), shape.fields or ()
+            self._unknown.encoded(layout, value, written)
+        defaults, fields = visiting(_Omission(None), layout.defaults), layout.fields or ()
         for index, name in reversed(list(enumerate(fields))):
             key = index if isinstance(written, list) else name
             is_last = isinstance(written, dict) or index == len(written) - 1
             is_default = name in defaults and is_last and written[key] == defaults[name]
-            if is_default and (self._only is None or (shape.kind, name) in self._only):
+            if is_default and (self._only is None or (layout.kind, name) in self._only):
                 del written[key]
-                self.omitted[shape.kind, name] = None
+                self.omitted[layout.kind, name] = None
 
 
 class _Normalization(_Omission):
@@ -77,35 +77,39 @@ class Fingerprint:
     call, two nested calls are also the same if they differ only in timestamps and UUIDs.
     """
 
-    __slots__ = ("_arguments", "_omitted", "_schema", "_size", "_unknown", "digests", "request", "stable")
+    __slots__ = ("_arguments", "_definition", "_omitted", "_size", "_unknown", "digests", "request", "stable")
 
     def __init__(
         self,
-        schema: MethodSchema,
+        definition: MethodDefinition,
         sent: tuple[Sequence[Any], Mapping[str, Any]],
         arguments: tuple[Sequence[Any], Mapping[str, Any]],
         unknown: UnknownFields | None,
         origin: str = "",
     ) -> None:
-        self._schema = schema
+        self._definition = definition
         self._arguments = arguments
         self._unknown = unknown
-        text = self._text(*(visiting(unknown, schema.encode, *arguments) if unknown else schema.encode(*arguments)))
+        text = self._text(
+            *(visiting(unknown, definition.encode, *arguments) if unknown else definition.encode(*arguments))
+        )
         self.request = self.stable = _digest(text)
         self._size = len(text)
         self._omitted: Collection[tuple[type, str]] = ()
         digests = []
-        if schema.has_classes or schema.has_defaults:
+        if definition.has_classes or definition.has_defaults:
             omission = _Omission(unknown)
             with suppress(Mismatch):  # without its defaults, a named tuple in a union may be ambiguous
-                placed, named = visiting(omission, schema.encode, *arguments)
-                text = self._text(inlined(placed), inlined(named), visiting(_Omission(None), schema.defaults))
+                placed, named = visiting(omission, definition.encode, *arguments)
+                text = self._text(inlined(placed), inlined(named), visiting(_Omission(None), definition.defaults))
             self.stable, self._omitted = _digest(text), omission.omitted
             digests = [self.stable, _digest(self._text(*sent))]
-        if schema.has_decimals:
+        if definition.has_decimals:
             with suppress(Mismatch):
-                placed, named = visiting(_Normalization(unknown), schema.encode, *arguments)
-                normal = self._text(inlined(placed), inlined(named), visiting(_Normalization(None), schema.defaults))
+                placed, named = visiting(_Normalization(unknown), definition.encode, *arguments)
+                normal = self._text(
+                    inlined(placed), inlined(named), visiting(_Normalization(None), definition.defaults)
+                )
                 if normal != text:
                     digests.append(_digest(normal))
         if origin:
@@ -113,11 +117,11 @@ class Fingerprint:
         self.digests = " ".join(dict.fromkeys(digests))
 
     def _text(self, placed: Sequence[Any], named: Mapping[str, Any], defaults: Mapping[str, Any] = {}) -> str:
-        names = self._schema.positional_names
+        names = self._definition.positional_names
         given = {**named, **dict(zip(names, placed, strict=False))}
         if defaults:
             given = {name: one for name, one in given.items() if name not in defaults or one != defaults[name]}
-        call = [self._schema.name, given, placed[len(names) :]]
+        call = [self._definition.name, given, placed[len(names) :]]
         try:
             return _SORTED.encode(call)
         except TypeError:  # keys of several types, in a default value without an annotation
@@ -133,7 +137,7 @@ class Fingerprint:
         gained = chain.from_iterable(combinations(self._omitted, count + 1) for count in range(len(self._omitted)))
         for fields in islice(gained, min(256, 4 + _SEARCHED // self._size)):
             with suppress(Mismatch):
-                arguments = visiting(_Omission(self._unknown, fields), self._schema.encode, *self._arguments)
+                arguments = visiting(_Omission(self._unknown, fields), self._definition.encode, *self._arguments)
                 if _digest(self._text(*arguments)) == request:
                     return True
         return False

@@ -16,7 +16,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.durable.poller import ReminderPoller
-from orbit_net._cluster.actors.durable.shape_guard import Incompatible, ShapeGuard, cause_of
+from orbit_net._cluster.actors.durable.schema_guard import Incompatible, SchemaGuard, cause_of
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reference import Sender
@@ -97,7 +97,7 @@ class Host:
         self.classes: dict[str, type] = {}
         """The registered classes, by the name of their type."""
         self.durable_types: set[str] = set()
-        self.shapes = ShapeGuard()
+        self.schemas = SchemaGuard()
         self.reminders = ReminderPoller(self)
         self._tasks = tasks
         self.timers = timers
@@ -123,16 +123,16 @@ class Host:
         if self.durable_types:
             _ = self.store
 
-    async def check_shapes(self) -> None:
+    async def check_schemas(self) -> None:
         """Raise :class:`ConfigurationError` if a class would misread stored state. A store that is down is no error."""
-        if self.shapes.pending:
+        if self.schemas.pending:
             with anyio.move_on_after(_START_TIMEOUT):
-                await self.shapes.admit_all(self.store)
+                await self.schemas.admit_all(self.store)
 
     async def admit(self, reference: AddressableReference) -> Failure | InvocationFailure | None:
         """Check an actor's class against the stored schemas, or return the response for a turn that cannot start."""
         try:
-            await self.shapes.admit(self.store, reference.addressable_type)
+            await self.schemas.admit(self.store, reference.addressable_type)
         except Incompatible as error:
             return refusal(str(error))
         except Exception as error:  # noqa: BLE001 - the store may be a user's

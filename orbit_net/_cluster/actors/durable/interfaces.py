@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare_types
+from orbit_net._cluster.actors.durable.schema_rules import Finding, Verdict, compare_types
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_net._cluster.actors.durable.shapes import Interface
+    from orbit_net._cluster.actors.durable.schemas import Interface
 
 
 def broken_calls(old: Interface, new: Interface) -> list[Finding]:
-    """Return what fails or is misread when a caller with ``old`` calls ``new``. A shape serves as ``old`` too."""
+    """Return what fails or is misread when a caller with ``old`` calls ``new``. A schema serves as ``old`` too."""
     found = []
     for method in sorted(old["methods"]):
         if method in new["methods"]:
@@ -36,7 +36,7 @@ def _arguments(old: Interface, new: Interface, method: str) -> Iterator[tuple[st
                 if change.verdict is not Verdict.SAFE:
                     yield change.path, _effect(change, "the node")
     for name, one in after.items():
-        is_known = "position" in one or "results" in old  # a shape has no keyword-only parameters
+        is_known = "position" in one or "results" in old  # a schema has no keyword-only parameters
         if is_known and "required" in one and "required" not in before.get(name, ()):
             yield f"{method}({name})", "a call without it fails"
 

@@ -10,8 +10,8 @@ import anyio
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
-from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
 from orbit_net._cluster.actors.reply_to import BLOCKED, SETTLED, STALE
@@ -41,17 +41,17 @@ if TYPE_CHECKING:
 class DurableRef(ActorRef):
     """A handle of an ``Actor``. :meth:`invoke` takes JSON values, and a proxy takes the annotated types."""
 
-    __slots__ = ("_host", "_key", "_schema")
+    __slots__ = ("_definition", "_host", "_key")
 
     def __init__(self, host: Host, actor_class: type, reference: AddressableReference, **options: Any) -> None:
-        self._schema = ActorSchema.of(actor_class)
+        self._definition = ActorDefinition.of(actor_class)
         super().__init__(host.node, reference, **options)
         self._key = ""
         self._host = host
 
     def use_key(self, key: object) -> None:
         """Send an idempotency key with each call."""
-        if not self._schema.stateful:
+        if not self._definition.stateful:
             name = self.reference.addressable_type
             raise ConfigurationError(f"{name} has no state, so it cannot store an idempotency key")
         if not (isinstance(key, str) and 0 < len(key) <= MAX_KEY):
@@ -68,25 +68,25 @@ class DurableRef(ActorRef):
         turn = calling.get()
         keeper = turn.keep_unknown if isinstance(turn, TurnContext) and not turn.over else None
         try:
-            return self._schema.method(method).decode_result(value, keeper)
+            return self._definition.method(method).decode_result(value, keeper)
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
 
     def _encoded(self, method: str, given: Any, turn: TurnContext | None) -> tuple[Any, str]:
         """Return the JSON value of typed arguments, and the ``tags`` of their header."""
-        schema, before = self._schema.method(method), tags.latest[0]
+        definition, before = self._definition.method(method), tags.latest[0]
         is_named = isinstance(given, dict)
         arguments = ((), given) if is_named else (given, {})
         try:
             if turn is None or turn.unknown is None:
-                given = schema.encode(*arguments)[is_named]
+                given = definition.encode(*arguments)[is_named]
             else:
-                given = visiting(turn.unknown, schema.encode, *arguments)[is_named]
+                given = visiting(turn.unknown, definition.encode, *arguments)[is_named]
             if tags.latest[0] is not before and (tree := tags.tags_of(given, tuples=False)) is not None:
                 return given, arguments_text(method, tree)
         except Mismatch as error:
             raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
-        return given, "null" if schema.has_classes or schema.returns_classes else ""
+        return given, "null" if definition.has_classes or definition.returns_classes else ""
 
     async def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> str:
         host, reference, caller, header, tagged = self._host, self.reference, calling.get(), None, ""
@@ -105,7 +105,7 @@ class DurableRef(ActorRef):
                 raise TransactionAborted(f"{reference}.{method} was not called, because its transaction has failed")
             if caller.header.key and not self._key:
                 late = caller.derived_header(reference, method)
-        if not self._schema.stateful or (method in self.idempotent and not self._key):
+        if not self._definition.stateful or (method in self.idempotent and not self._key):
             invocation = Invocation(reference, method, arguments, signature=signature)
             if tagged:
                 invocation = DurableInvocation.of(invocation, Header(tags=tagged).text())

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.actors.actor_type import ActorType
 from orbit_net._cluster.actors.durable.actor import Actor
+from orbit_net._cluster.actors.durable.definition import ActorDefinition, is_durable
 from orbit_net._cluster.actors.durable.host import Host
 from orbit_net._cluster.actors.durable.reference import DurableRef
 from orbit_net._cluster.actors.durable.runner import DurableRunner
-from orbit_net._cluster.actors.durable.schema import ActorSchema, is_durable
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
@@ -33,9 +33,9 @@ class ActorClass(ActorType):
         local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
         super().__init__(actor_class, name, factory, local)
         self.invocable |= {RELEASE, REMIND, REPAIR}
-        self.schema = copy(ActorSchema.of(actor_class))  # with the gaps of this node's store
+        self.definition = copy(ActorDefinition.of(actor_class))  # with the gaps of this node's store
         for method in self._methods:
-            self.schema.method(method)
+            self.definition.method(method)
 
 
 class Registry(Host):
@@ -49,10 +49,10 @@ class Registry(Host):
     ) -> tuple[ActorType, Callable[[Activation], DurableRunner]]:
         """Return the actor type of a class, and the function that creates its runners."""
         actor_type = ActorClass(actor_class, name, factory)
-        if actor_type.schema.stateful:
-            self.shapes.add(name, actor_type.schema)
+        if actor_type.definition.stateful:
+            self.schemas.add(name, actor_type.definition)
         self.classes[name] = actor_class
         if is_durable(actor_class):
             self.durable_types.add(name)
             self.start()
-        return actor_type, partial(DurableRunner, self, actor_type.schema)
+        return actor_type, partial(DurableRunner, self, actor_type.definition)

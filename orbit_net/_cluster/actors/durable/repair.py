@@ -14,13 +14,13 @@ from orbit_net._cluster.actors.durable.document import FORMAT
 from orbit_net._cluster.actors.durable.editable import validated
 from orbit_net._cluster.actors.durable.inspection import REMINDER, STATE, read_parts, reminder_part
 from orbit_net._cluster.actors.durable.migration import converted
-from orbit_net._cluster.actors.durable.shape_guard import cause_of
+from orbit_net._cluster.actors.durable.schema_guard import cause_of
 from orbit_net._cluster.actors.durable.storage import MAX_STATE
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, CommitFailed, Conflict, Write
 
 if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._cluster.actors.durable.inspection import Parts
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.state.store import StateStore
 
 _log: Final = logging.getLogger("orbit_net.messaging")
@@ -70,13 +70,13 @@ class _Rejected(Exception):
 
 
 async def apply(
-    store: StateStore, actor: str, repair: Repair, schema: ActorSchema | None, fence: int | None
+    store: StateStore, actor: str, repair: Repair, definition: ActorDefinition | None, fence: int | None
 ) -> Outcome:
-    """Change an actor's record. ``schema`` is None if no class is at hand, and ``fence`` without a claim."""
+    """Change an actor's record. ``definition`` is None if no class is at hand, and ``fence`` without a claim."""
     for _ in range(_ATTEMPTS):
         is_sent = False
         try:
-            write, discarded = await _prepare(store, actor, repair, schema, fence)
+            write, discarded = await _prepare(store, actor, repair, definition, fence)
             is_sent = True
             [version] = await store.commit([write])
         except _Rejected as error:
@@ -91,7 +91,7 @@ async def apply(
 
 
 async def _prepare(
-    store: StateStore, actor: str, repair: Repair, schema: ActorSchema | None, fence: int | None
+    store: StateStore, actor: str, repair: Repair, definition: ActorDefinition | None, fence: int | None
 ) -> tuple[Write, tuple[str, ...]]:
     """Return the write of a repair, and the parts that it discards."""
     record = await store.load(actor)
@@ -101,7 +101,7 @@ async def _prepare(
     parts = await read_parts(store, record)
     if repair.action != "put" and parts.state.get("state") is None and not (parts.reminders or parts.unreadable):
         raise _Rejected(Status.NOT_FOUND, "it has no stored state or reminders")
-    state, reminders, receipts, unreadable = _changed(parts, repair, schema, actor)
+    state, reminders, receipts, unreadable = _changed(parts, repair, definition, actor)
     fields = {"reminders": {name: one.fields() for name, one in reminders.items()}} if reminders else {}
     data = write_unicode_json({"format": FORMAT, **state, **fields, **receipts}).encode()
     due = min((one.next_attempt for one in reminders.values()), default=None)
@@ -115,17 +115,17 @@ async def _prepare(
     return write, tuple(unreadable)
 
 
-def _changed(parts: Parts, repair: Repair, schema: ActorSchema | None, actor: str) -> Parts:
+def _changed(parts: Parts, repair: Repair, definition: ActorDefinition | None, actor: str) -> Parts:
     """Return the parts after a repair. Of the unreadable ones, only those remain that it was not meant to remove."""
     state, reminders, _, unreadable = parts
     if repair.action == "put":
-        state = _new_state(repair, schema, state.get("state"), actor)
+        state = _new_state(repair, definition, state.get("state"), actor)
         removed = {STATE}
     elif repair.action == "delete":
         state, reminders = {"schema": state.get("schema", 1), "state": None}, {}
         removed = {STATE, *(part for part in unreadable if part.startswith(REMINDER))}
     elif repair.action == "migrate":
-        state, removed = _migrated(parts, schema), set()
+        state, removed = _migrated(parts, definition), set()
     else:
         name, removed = repair.argument, {reminder_part(repair.argument)}
         if others := [part for part in unreadable if part not in removed]:
@@ -139,19 +139,19 @@ def _changed(parts: Parts, repair: Repair, schema: ActorSchema | None, actor: st
     return parts._replace(state=state, reminders=reminders, unreadable=lost)
 
 
-def _migrated(parts: Parts, schema: ActorSchema | None) -> dict[str, Any]:
+def _migrated(parts: Parts, definition: ActorDefinition | None) -> dict[str, Any]:
     """Return the fields of a record for its state in the current schema."""
-    if schema is None or not schema.stateful:
+    if definition is None or not definition.stateful:
         raise _Rejected(Status.FAILED_PRECONDITION, "its node has no class with state for it")
     try:
-        return converted(parts, schema)[0] or parts.state
+        return converted(parts, definition)[0] or parts.state
     except Mismatch as error:
         raise _Rejected(Status.FAILED_PRECONDITION, str(error)) from None
 
 
-def _new_state(repair: Repair, schema: ActorSchema | None, stored: Any, actor: str) -> dict[str, Any]:
+def _new_state(repair: Repair, definition: ActorDefinition | None, stored: Any, actor: str) -> dict[str, Any]:
     """Return the fields of a record for the validated state of a put."""
-    if schema is None or not schema.stateful:
+    if definition is None or not definition.stateful:
         reason = "no node hosts its type as an Actor with state, so the new state cannot be validated"
         raise _Rejected(Status.FAILED_PRECONDITION, reason)
     try:
@@ -161,13 +161,15 @@ def _new_state(repair: Repair, schema: ActorSchema | None, stored: Any, actor: s
     if edited is None:  # as shown for an actor that has only reminders
         if stored is not None:
             raise _Rejected(Status.INVALID_ARGUMENT, "the new state is null; to delete it, use 'state delete'")
-        return {"schema": schema.version, "state": None}
+        return {"schema": definition.version, "state": None}
     try:
-        text, tags, _ = validated(schema, edited, repair.schema or schema.version, stored)
+        text, tags, _ = validated(definition, edited, repair.schema or definition.version, stored)
     except Mismatch as error:
         raise _Rejected(Status.INVALID_ARGUMENT, f"the new state is invalid: {error}") from None
     except Exception as error:  # noqa: BLE001 - the upgrade hook may raise anything
         _log.error("failed to convert the state that an operator gave for %s", actor, exc_info=True)
         reason = f"converting the new state failed with {type(error).__name__}; see the log of its node"
         raise _Rejected(Status.INVALID_ARGUMENT, reason) from None
-    return {"schema": schema.version, "state": read_own_json(text)} | ({"tags": read_own_json(tags)} if tags else {})
+    return {"schema": definition.version, "state": read_own_json(text)} | (
+        {"tags": read_own_json(tags)} if tags else {}
+    )

@@ -23,8 +23,8 @@ from orbit_net.model import Failure, InvocationValue
 
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.activation import Activation
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.mailbox import Turn
     from orbit_net.model import AddressableReference, InvocationResult
 
@@ -50,7 +50,7 @@ def admit(turn: Turn, activation: Activation, *, is_late: bool) -> Turn | None:
     return turn
 
 
-async def run(host: Host, schema: ActorSchema, activation: Activation) -> Failure:
+async def run(host: Host, definition: ActorDefinition, activation: Activation) -> Failure:
     """Apply the queued repairs, and leave all other turns to the next activation. No turn gets the result."""
     turns = activation.mailbox.turns
     while not activation.is_lost() and (turn := next((one for one in turns if one.invocation.method == REPAIR), None)):
@@ -63,14 +63,14 @@ async def run(host: Host, schema: ActorSchema, activation: Activation) -> Failur
         else:
             result: InvocationResult = INTERRUPTED
             try:
-                result = await _apply(host, schema, activation, turn.invocation.arguments)
+                result = await _apply(host, definition, activation, turn.invocation.arguments)
             finally:
                 reply_to.answer(result)
     activation.defer_queued()
     return Failure("the actor was repaired")
 
 
-async def _apply(host: Host, schema: ActorSchema, activation: Activation, arguments: str) -> InvocationResult:
+async def _apply(host: Host, definition: ActorDefinition, activation: Activation, arguments: str) -> InvocationResult:
     try:
         repair = _read_repair(read_json(arguments))
     except ValueError as error:
@@ -78,7 +78,7 @@ async def _apply(host: Host, schema: ActorSchema, activation: Activation, argume
     if host.node.store is None:
         return refusal("the actor's node has no state store")
     fence = None if activation.claim is None else activation.claim.fence
-    outcome = await apply(host.store, id_of(activation.reference), repair, schema, fence)
+    outcome = await apply(host.store, id_of(activation.reference), repair, definition, fence)
     if outcome.due is not None:
         host.reminders.expect(outcome.due)
     return InvocationValue(write_json(outcome))

@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.chain import WaitingTurn
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition, MethodDefinition
     from orbit_net._cluster.actors.durable.document import Document
     from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.durable.reminders import Reminder
-    from orbit_net._cluster.actors.durable.schema import ActorSchema, MethodSchema
     from orbit_net.model import InvocationResult
 
 _log: Final = logging.getLogger("orbit_net.messaging")
@@ -75,20 +75,20 @@ class DurableRunner:
         "_now",
         "_stop_expiry",
         "_storage",
+        "definition",
         "host",
         "reference",
-        "schema",
         "timers",
     )
 
-    def __init__(self, host: Host, schema: ActorSchema, activation: Activation) -> None:
+    def __init__(self, host: Host, definition: ActorDefinition, activation: Activation) -> None:
         self.host = host
-        self.schema = schema
+        self.definition = definition
         self.reference = activation.reference
         self.timers = ActorTimers(host, activation.reference, activation.add)
         self._activation = activation
         self._now = current_backend().clock
-        self._storage = Storage(host, schema, activation.reference, activation.claim)
+        self._storage = Storage(host, definition, activation.reference, activation.claim)
         self._locks = Locks()
         self._actor: Any = None
         self._hook: TurnContext | None = None
@@ -110,13 +110,13 @@ class DurableRunner:
 
     async def load(self) -> Failure | InvocationFailure | None:
         """Read the record. If repairs are queued, apply them instead, and end the activation."""
-        is_pending = self.reference.addressable_type in self.host.shapes.pending
+        is_pending = self.reference.addressable_type in self.host.schemas.pending
         if is_pending and (failure := await self.host.admit(self.reference)) is not None:
             return failure
         self._loading = True
         if any(turn.invocation.method == REPAIR for turn in self._activation.mailbox.turns):
-            return await repair_turns.run(self.host, self.schema, self._activation)
-        return await self._storage.refresh() if self.schema.stateful else None
+            return await repair_turns.run(self.host, self.definition, self._activation)
+        return await self._storage.refresh() if self.definition.stateful else None
 
     def create(self) -> Any:
         """Create the instance."""
@@ -156,7 +156,7 @@ class DurableRunner:
     @property
     def is_all_stored(self) -> bool:
         """Whether the actor has nothing but its record: no timer, and no attribute of its own."""
-        if self._actor is None or not self.schema.stateful or len(self.timers):
+        if self._actor is None or not self.definition.stateful or len(self.timers):
             return False
         return object.__getstate__(self._actor) == {"_orbit_owner": self}  # unlike vars(), it has the slots too
 
@@ -306,7 +306,7 @@ class DurableRunner:
             method, positional, named = self._arguments(turn, context)
         except InvocationFailed as error:
             return refusal(error.reason)
-        if not self.schema.stateful:
+        if not self.definition.stateful:
             header = Header(transaction=header.transaction)  # it has no record for receipts
         context.scheduled = method.name if turn.background else ""
         if header.transaction or method.transactional:
@@ -332,14 +332,14 @@ class DurableRunner:
             return await self._join(context, document, result)
         return result
 
-    def _arguments(self, turn: Turn, context: TurnContext) -> tuple[MethodSchema, Sequence[Any], Mapping[str, Any]]:
+    def _arguments(self, turn: Turn, context: TurnContext) -> tuple[MethodDefinition, Sequence[Any], Mapping[str, Any]]:
         """Return a turn's method and its arguments. Raises :class:`InvocationFailed`."""
         invocation = turn.invocation
         # The method of a timer may be private.
         given = (
             (read_json(invocation.arguments), {}) if turn.background else self._activation.actor_type.bind(invocation)
         )
-        method = self.schema.method(invocation.method)
+        method = self.definition.method(invocation.method)
         try:
             return method, *context.arguments(method, given[0], given[1], context.header.tags)
         except Mismatch as error:
@@ -351,7 +351,7 @@ class DurableRunner:
     async def _call(
         self,
         context: TurnContext,
-        method: MethodSchema,
+        method: MethodDefinition,
         positional: Sequence[Any],
         named: Mapping[str, Any],
         *,
@@ -421,7 +421,7 @@ class DurableRunner:
             _run_all(context.effects)
             if context.transaction is None:
                 return result
-            if self.schema.stateful:
+            if self.definition.stateful:
                 context.transaction.add(storage.entry(snapshot, None))
             return context.transaction.response(result.value)
         finally:
@@ -440,7 +440,7 @@ class DurableRunner:
         transaction, storage = context.transaction, self._storage
         assert transaction is not None
         await storage.shrink(transaction)
-        if not (self.is_locked or self.schema.stateful or context.effects):
+        if not (self.is_locked or self.definition.stateful or context.effects):
             return transaction.response(result.value)  # nothing depends on the outcome
         token = "" if self.is_locked else self.host.new_id()
         lock = self._locks.join(transaction.header.transaction, token, storage.snapshot.document, document)
@@ -524,7 +524,7 @@ class DurableRunner:
         # This needs no lease. It keeps the state, the receipts and the fencing token of the version that guards it, so
         # a newer activation at worst fails one save as stale, which its caller retries.
         for _ in range(_POSTPONE_ATTEMPTS):
-            storage = Storage(self.host, self.schema, self.reference, None)
+            storage = Storage(self.host, self.definition, self.reference, None)
             if await storage.refresh() is None:
                 document = decisions.after_blocking(storage.snapshot.document, name, fired, blocked, self.host.now())
                 if document is None or await storage.save(document) is None:
@@ -532,7 +532,7 @@ class DurableRunner:
 
     async def _fire(self, context: TurnContext, reminder: Reminder) -> InvocationFailure | None:
         try:
-            method = self.schema.method(reminder.method)
+            method = self.definition.method(reminder.method)
             method.parameters.check(reminder.arguments, {})
             given = read_json(write_json(reminder.arguments))  # a copy, which the method may change
             positional, named = context.arguments(method, given, {}, write_json(reminder.tags))

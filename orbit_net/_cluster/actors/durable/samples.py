@@ -1,4 +1,4 @@
-"""Sample states for a shape, and the paths at which two states differ. No I/O."""
+"""Sample states for a schema, and the paths at which two states differ. No I/O."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from orbit_net._cluster.actors.durable.tags import INLINE
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.durable.shapes import ActorShape
+    from orbit_net._cluster.actors.durable.schemas import ActorSchema
 
 Leaves: TypeAlias = dict[str, list[Any]]
 
@@ -28,7 +28,7 @@ _SCALARS: Final = {
 }
 
 
-def sample_of(shape: ActorShape) -> Any:
+def sample_of(schema: ActorSchema) -> Any:
     """Return the JSON of a state without zeros, which most conversions would leave as they are."""
     budget = iter(range(_MAX_OBJECTS))
 
@@ -49,7 +49,7 @@ def sample_of(shape: ActorShape) -> Any:
             return [[first(one, parents) for one in body]]
         if kind != "class":
             return list(body) if kind == "literal" else [values(body, parents)]
-        found = shape["classes"][body]
+        found = schema["classes"][body]
         if "members" in found:
             return sorted(found["members"].values() if found["kind"] == "enum" else found["members"], key=repr)[::-1]
         if body in parents or next(budget, None) is None:
@@ -60,7 +60,7 @@ def sample_of(shape: ActorShape) -> Any:
             fields[INLINE] = found.get("name", body)
         return [list(fields.values()) if found["kind"] == "NamedTuple" else fields]
 
-    return first(shape["state"], ())
+    return first(schema["state"], ())
 
 
 def leaves_of(state: Any) -> Leaves:

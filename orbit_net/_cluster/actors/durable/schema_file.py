@@ -1,7 +1,7 @@
-"""The schema file: the shapes of an application's types, as text for version control. No I/O.
+"""The schema file: the schemas of an application's types, as text for version control. No I/O.
 
-The current shape of a type has one line for each field, so a diff shows what has changed. Each earlier shape, which is
-kept only if the current one has lost or changed something of it, takes one line. So does each step, and each
+The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema, which
+is kept only if the current one has lost or changed something of it, takes one line. So does each step, and each
 part of an interface. 0.4.0 ignores those two.
 """
 
@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_net._base.strict_json import unique_fields
 from orbit_net._cluster.actors.durable.interfaces import broken_calls
-from orbit_net._cluster.actors.durable.shape_history import FORMAT, Entry, History, read_entry, read_steps
-from orbit_net._cluster.actors.durable.shapes import digest
+from orbit_net._cluster.actors.durable.schema_history import FORMAT, Entry, History, read_entry, read_steps
+from orbit_net._cluster.actors.durable.schemas import digest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from orbit_net._cluster.actors.durable.shapes import ActorShape, Interface
+    from orbit_net._cluster.actors.durable.schemas import ActorSchema, Interface
 
 
 class Schemas(NamedTuple):
@@ -53,14 +53,17 @@ def _history(stored: Mapping[str, Any]) -> History:
     current = read_entry(stored["current"], ())
     earlier = (read_entry(one["shape"], one["accepted"]) for one in stored.get("earlier", ()))
     return History(
-        (*earlier, current), digest(current.shape), approved=tuple(stored.get("approved", ())), steps=read_steps(stored)
+        (*earlier, current),
+        digest(current.schema),
+        approved=tuple(stored.get("approved", ())),
+        steps=read_steps(stored),
     )
 
 
-def with_current(history: History, shape: ActorShape) -> History:
-    """Return the history of a file with a new current shape."""
-    entries = (*(one for one in history.entries if one.shape != shape), Entry(shape))
-    return History(entries, digest(shape), steps=history.starting(shape).steps).without_redundant()
+def with_current(history: History, schema: ActorSchema) -> History:
+    """Return the history of a file with a new current schema."""
+    entries = (*(one for one in history.entries if one.schema != schema), Entry(schema))
+    return History(entries, digest(schema), steps=history.starting(schema).steps).without_redundant()
 
 
 def write_schemas(schemas: Schemas) -> str:
@@ -68,15 +71,15 @@ def write_schemas(schemas: Schemas) -> str:
     stored: dict[str, Any] = {}
     for name, history in schemas.types.items():
         *earlier, current = history.entries
-        others = {"earlier": [one._asdict() for one in earlier], "approved": list(history.approved)}
+        others = {"earlier": [one.to_json() for one in earlier], "approved": list(history.approved)}
         stored[name] = (
-            {"current": current.shape} | {key: one for key, one in others.items() if one} | history.step_fields()
+            {"current": current.schema} | {key: one for key, one in others.items() if one} | history.step_fields()
         )
     return _text({"format": FORMAT, "types": stored, "interfaces": schemas.interfaces}, ()) + "\n"
 
 
 def _text(value: Any, path: tuple[str, ...]) -> str:
-    """Return JSON with a line for each field, parameter, enum member and earlier shape."""
+    """Return JSON with a line for each field, parameter, enum member and earlier schema."""
     part = path[2:]  # below "types" and the name of a type
     is_leaf = part[:2] == ("current", "state") or len(part) == (5 if part[:2] == ("current", "classes") else 4)
     if is_leaf or (part[:1] != ("current",) and len(part) > 1) or not value or not isinstance(value, (dict, list)):

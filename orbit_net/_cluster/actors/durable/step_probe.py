@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
 
 WHOLE: Final = "state"
 """The path for a step whose effect is unknown."""
@@ -72,13 +72,13 @@ class Effect(NamedTuple):
     missing: KeyError | None = None
 
 
-def effect_of(schema: ActorSchema, version: int, sample: Any = None) -> Effect:
+def effect_of(definition: ActorDefinition, version: int, sample: Any = None) -> Effect:
     """Return the effect of the step from ``version`` on a state with the fields of ``sample``, if they are known."""
     before = {name: _Placeholder(f"state.{name}") for name in sample} if isinstance(sample, dict) else {}
     read: set[str] = set()
     state = _recording(before, read) or _Placeholder(WHOLE)
     try:
-        after = schema.upgrade_step(state, version) if schema.has_hook else state
+        after = definition.upgrade_step(state, version) if definition.has_hook else state
         inspected = read & before.keys()
         after = {} if after is state and not before else dict(after)
         changed = {name for name in {*before, *after} if before.get(name, ...) is not after.get(name, ...)}
@@ -88,13 +88,13 @@ def effect_of(schema: ActorSchema, version: int, sample: Any = None) -> Effect:
         return Effect({WHOLE}, {WHOLE}, is_complete=False, missing=error if isinstance(error, KeyError) else None)
     needed = changed
     with suppress(Exception, _Used):  # the state has no defaults, or a value has moved
-        defaults = schema.state.known({}) if changed else {}
+        defaults = definition.state.known({}) if changed else {}
         needed = {
             name
             for name in changed
             if after.get(name, ...) != defaults.get(name, ...) or (name in before and name in defaults)
         }
-    if schema.is_strict:  # otherwise a field that is only logged would make its step necessary
+    if definition.is_strict:  # otherwise a field that is only logged would make its step necessary
         needed = needed or inspected
     paths = {f"state.{name}" for name in changed | inspected}
     return Effect(paths, {f"state.{name}" for name in needed}, is_complete=True)

@@ -16,7 +16,7 @@ from orbit_net._cluster.actors.actor_stats import emit_save
 from orbit_net._cluster.actors.durable.archive import archive_of, fitted, state_size, with_archive
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.document import ARCHIVED, Snapshot, parse_record, read_document
-from orbit_net._cluster.actors.durable.shape_guard import cause_of
+from orbit_net._cluster.actors.durable.schema_guard import cause_of
 from orbit_net._cluster.actors.durable.state import COMPLETE
 from orbit_net._cluster.actors.durable.transaction import NO_RECORD, UNKNOWN, Entry
 from orbit_net._cluster.actors.failure import refusal
@@ -26,9 +26,9 @@ from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES,
 from orbit_net.model import Failure
 
 if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._cluster.actors.durable.document import Document
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net._cluster.state.store import Record
     from orbit_net.directory import ActorClaim
@@ -46,10 +46,10 @@ class Storage:
 
     __slots__ = (
         "_claim",
+        "_definition",
         "_fresh",
         "_host",
         "_reference",
-        "_schema",
         "actor",
         "broken",
         "loads",
@@ -58,15 +58,15 @@ class Storage:
     )
 
     def __init__(
-        self, host: Host, schema: ActorSchema, reference: AddressableReference, claim: ActorClaim | None
+        self, host: Host, definition: ActorDefinition, reference: AddressableReference, claim: ActorClaim | None
     ) -> None:
         self._host = host
-        self._schema = schema
+        self._definition = definition
         self._reference = reference
         self._claim = claim
         self.actor = id_of(reference)
         self.snapshot = _ABSENT
-        self.trusted = not schema.stateful
+        self.trusted = not definition.stateful
         self.broken = False
         """Whether the activation must end: it is superseded, its record is unreadable, or a save has failed."""
         self.loads = 0
@@ -80,7 +80,7 @@ class Storage:
 
     def distrust(self) -> None:
         """Record that someone else may write, or may have written, the record."""
-        self.trusted, self._fresh = not self._schema.stateful, 0
+        self.trusted, self._fresh = not self._definition.stateful, 0
 
     async def refresh(self) -> Failure | InvocationFailure | None:
         """Update the snapshot, or return the response for a turn that cannot start."""
@@ -114,7 +114,7 @@ class Storage:
                 if isinstance(archive := await self._read(archive_of(self.actor)), Failure):
                     return archive
                 stored = with_archive(stored, archive)
-            return Snapshot(record.version, record.fence, read_document(stored, self._schema))
+            return Snapshot(record.version, record.fence, read_document(stored, self._definition))
         except Exception as error:  # noqa: BLE001 - the upgrade hook may raise anything
             self.broken = True
             _log.error("the stored state of %s cannot be read", reference, exc_info=True)
@@ -130,15 +130,17 @@ class Storage:
 
     def _write(self, snapshot: Snapshot, document: Document | None) -> Write:
         """Return the write that replaces ``snapshot`` with ``document``; without one, the check that it is current."""
-        self._host.shapes.written.add(self._reference.addressable_type)
+        self._host.schemas.written.add(self._reference.addressable_type)
         # Without leases there are no tokens. Keeping the stored one lets a record move between kinds of cluster.
         fence = snapshot.fence if self._claim is None else self._claim.fence
-        data, due = (None, None) if document is None else (document.text(self._schema.version).encode(), document.due)
+        data, due = (
+            (None, None) if document is None else (document.text(self._definition.version).encode(), document.due)
+        )
         return Write(self.actor, snapshot.version, fence, data, due, snapshot.document.due)
 
     def entry(self, snapshot: Snapshot, document: Document | None, lock: str = "", turns: int = 0) -> Entry:
         """Return this actor's part of another's transaction."""
-        if not self._schema.stateful:
+        if not self._definition.stateful:
             return Entry(self.actor, NO_RECORD, 0, None, None, None, lock, turns)
         actor, version, fence, data, due, previous_due = self._write(snapshot, document)
         return Entry(actor, version, fence, None if data is None else data.decode(), due, previous_due, lock, turns)
@@ -173,7 +175,7 @@ class Storage:
         else:
             entries = transaction.entries.values()
             writes = [entry.write() for entry in entries if entry.actor != self.actor and entry.version != NO_RECORD]
-            if self._schema.stateful:
+            if self._definition.stateful:
                 writes.append(self._write(self.snapshot, document))
             if not writes:
                 transaction.committed({})

@@ -109,7 +109,7 @@ def tags_of(value: Any, tuples: bool = True) -> Any:
 
 
 def with_tags(value: Any, tree: Any) -> Any:
-    """Put the tags of :func:`tags_of` into a parsed value, in place. Nodes of another shape are ignored."""
+    """Put the tags of :func:`tags_of` into a parsed value, in place. Nodes of another layout are ignored."""
     tag, items = tree, tree
     if isinstance(tree, dict):
         tag, items = tree.get("is"), tree.get("items")

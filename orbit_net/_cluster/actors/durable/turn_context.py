@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from orbit_net._cluster.actors.chain import WaitingTurn
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition, MethodDefinition
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.schema import ActorSchema, MethodSchema
     from orbit_net._cluster.actors.durable.timers import ActorTimers
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net.directory import ActorClaim
@@ -41,7 +41,7 @@ class Owner(Protocol):
 
     reference: AddressableReference
     host: Host
-    schema: ActorSchema
+    definition: ActorDefinition
     timers: ActorTimers
 
     def deactivate(self) -> None:
@@ -155,7 +155,7 @@ class TurnContext(WaitChain):
         return self.transaction
 
     def arguments(
-        self, method: MethodSchema, placed: Sequence[Any], named: Mapping[str, Any], tags: str = ""
+        self, method: MethodDefinition, placed: Sequence[Any], named: Mapping[str, Any], tags: str = ""
     ) -> tuple[Sequence[Any], Mapping[str, Any]]:
         """Convert the JSON values of a call's arguments. Raises :class:`Mismatch`.
 
@@ -174,7 +174,7 @@ class TurnContext(WaitChain):
                 raise
             arguments = visiting(self.keep_unknown(), method.decode, placed, named)
         header = self.header
-        if header.key and self.owner.schema.stateful:
+        if header.key and self.owner.definition.stateful:
             self.fingerprint = Fingerprint(method, (placed, named), arguments, self.unknown, header.origin)
         return arguments
 
@@ -190,13 +190,13 @@ class TurnContext(WaitChain):
 
     def _read_state(self) -> WorkingState:
         self._require_state()
-        state = self._state = WorkingState(self.owner.schema.state, self.document.state, self.unknown)
+        state = self._state = WorkingState(self.owner.definition.state, self.document.state, self.unknown)
         self.unknown = state.unknown
         return state
 
     def _require_state(self) -> None:
-        if not self.owner.schema.stateful:
-            name = self.owner.schema.actor_class.__name__
+        if not self.owner.definition.stateful:
+            name = self.owner.definition.actor_class.__name__
             raise ConfigurationError(
                 f"{name} has no state and no reminders; declare it as 'class {name}(Actor[State])'"
             )
@@ -217,7 +217,7 @@ class TurnContext(WaitChain):
         if state is None:
             return document
         changed = state.changed(may_save=may_save)
-        self.owner.schema.state.report_references(actor, state.value)
+        self.owner.definition.state.report_references(actor, state.value)
         return document if changed is None else Document(changed, document.reminders, document.receipts)
 
     def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
@@ -225,18 +225,18 @@ class TurnContext(WaitChain):
 
         Saved arguments keep their types if all of them can. Otherwise they are converted like those of a call.
         """
-        schema = self.owner.schema.method(method)
+        definition = self.owner.definition.method(method)
 
-        def encode(schema: MethodSchema, *, tuples: bool) -> tuple[str, Any]:
-            placed, _ = visiting(self.unknown, schema.encode, arguments, {})
+        def encode(definition: MethodDefinition, *, tuples: bool) -> tuple[str, Any]:
+            placed, _ = visiting(self.unknown, definition.encode, arguments, {})
             return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=tuples)))
 
         try:
-            schema.parameters.check(arguments, {})
+            definition.parameters.check(arguments, {})
             if is_saved:
                 with suppress(Mismatch):
-                    return encode(schema.exact, tuples=True)
-            return encode(schema, tuples=False)
+                    return encode(definition.exact, tuples=True)
+            return encode(definition, tuples=False)
         except (TypeError, Mismatch) as error:
             raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 

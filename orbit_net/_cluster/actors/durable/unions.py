@@ -26,7 +26,7 @@ from orbit_net._cluster.actors.durable.tags import INLINE, MEMBER, UNTAGGED, is_
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
-    from orbit_net._cluster.actors.durable.conversion import Converter, Shape
+    from orbit_net._cluster.actors.durable.conversion import Converter, Layout
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -61,12 +61,12 @@ class UnionConverter:
         """Whether two members may be containers, whose values may differ only in the types of their items."""
         self._names = names
         self._stored = stored
-        classes = [(one, one.shape) for one in members if one.shape is not None and one.shape.name]
-        counts = Counter(shape.name for _, shape in classes)
-        self._by_kind = {shape.kind: one for one, shape in classes}
-        self._by_name = {shape.name: one for one, shape in classes if counts[shape.name] == 1}
+        classes = [(one, one.layout) for one in members if one.layout is not None and one.layout.name]
+        counts = Counter(layout.name for _, layout in classes)
+        self._by_kind = {layout.kind: one for one, layout in classes}
+        self._by_name = {layout.name: one for one, layout in classes if counts[layout.name] == 1}
         self._has_warned = not stored
-        self._contested = {shape.kind for one, shape in classes if any(_may_read(other, one) for other in members)}
+        self._contested = {layout.kind for one, layout in classes if any(_may_read(other, one) for other in members)}
         """The classes whose JSON might be taken for another member's."""
 
     def encode(self, value: Any) -> Any:
@@ -75,20 +75,20 @@ class UnionConverter:
         if member is None and self._exact:
             return value if type(value) in self._plain else self._encode_exactly(value)
         written = self._encode_first(value) if member is None else member.encode(value)
-        shape = None if member is None else member.shape
+        layout = None if member is None else member.layout
         if member is not None and visitor.get() is FOR_OLD_PROXY:
             fits = self._fits(_untagged(written))
             if fits and fits[0][0] is not member:
                 raise self._misread(value)
             return written
-        if shape is None or shape.name not in self._by_name or tag_of(written) is None:
+        if layout is None or layout.name not in self._by_name or tag_of(written) is None:
             read = self._read(written if self._stored else _untagged(written))
             if not (read == value or is_same(read, value)):
                 raise self._misread(value)
-        elif shape.kind in self._contested and not self._reads_as_class(_untagged(written), shape.kind):
+        elif layout.kind in self._contested and not self._reads_as_class(_untagged(written), layout.kind):
             # Readers that get no tags must not take it for the other member.
             if isinstance(written, dict):
-                written[INLINE] = shape.name
+                written[INLINE] = layout.name
             elif not self._stored:
                 raise self._misread(value)
         return written
@@ -181,7 +181,7 @@ class UnionConverter:
                     self._has_warned = True
                     text = "upgrade_state has given a stored %s the fields of %s, so it is read as that class"
                     _log.warning(text, tag, type(decoded).__name__)
-                if len(fits) > 1 and not self._has_warned and fits[1][0].shape is not None:
+                if len(fits) > 1 and not self._has_warned and fits[1][0].layout is not None:
                     self._has_warned = True
                     text = "a stored value without a class name fits several members of %s, and is read as %s"
                     _log.warning(text, self._names, type(decoded).__name__)
@@ -215,25 +215,25 @@ class UnionConverter:
                 raise
             except Mismatch:
                 continue
-            if member.shape is None or member.shape.fields is None:
+            if member.layout is None or member.layout.fields is None:
                 break
         return fits
 
     def _best(self, fits: list[tuple[Converter, Any]], value: Any) -> tuple[Converter, Any]:
         """Choose the member with exactly the value's fields, or the only one that fits."""
-        fixed = [(fit, shape) for fit in fits if (shape := fit[0].shape) and shape.fields is not None]
-        exact = [(fit, shape) for fit, shape in fixed if _is_exact(shape, value)]
+        fixed = [(fit, layout) for fit in fits if (layout := fit[0].layout) and layout.fields is not None]
+        exact = [(fit, layout) for fit, layout in fixed if _is_exact(layout, value)]
         # A caller without the classes may leave out defaults, and gets the first member that fits.
         best = exact or (fixed if self._stored else fixed[:1])
         if len(best) > 1:
-            names = " and ".join(shape.kind.__name__ for _, shape in best)
+            names = " and ".join(layout.kind.__name__ for _, layout in best)
             advice = f'name its class in the field "{INLINE}"' + (" with upgrade_state" if self._stored else "")
             raise Ambiguous(f"it fits both {names}; {advice}")
         return best[0][0] if best else fits[0]
 
 
 def _reads_no_other_scalar(member: Converter) -> bool:
-    return member.plain in _SIMPLE or (member.shape is not None and member.shape.fields is not None)
+    return member.plain in _SIMPLE or (member.layout is not None and member.layout.fields is not None)
 
 
 def _can_read(member: Converter, value: Any, active: Visitor | None = IGNORE_UNKNOWN) -> bool:
@@ -246,17 +246,17 @@ def _can_read(member: Converter, value: Any, active: Visitor | None = IGNORE_UNK
 
 def _was_converted(member: Converter, before: Collection[str], value: Any) -> bool:
     """Return whether ``upgrade_state`` has added a field that a member lacks, or removed one that it requires."""
-    if member.shape is None or not isinstance(value, dict):
+    if member.layout is None or not isinstance(value, dict):
         return False
-    if member.shape.fields is None:  # a message
+    if member.layout.fields is None:  # a message
         return value.keys() != set(before) and not _can_read(member, value, None)
-    fields = set(member.shape.fields)
+    fields = set(member.layout.fields)
     has_lost = not fields.intersection(before) <= value.keys()
     return not value.keys() <= {*fields, *before} or (has_lost and not _can_read(member, value))
 
 
-def _is_exact(shape: Shape, value: Any) -> bool:
-    fields = shape.fields or ()
+def _is_exact(layout: Layout, value: Any) -> bool:
+    fields = layout.fields or ()
     return value.keys() == set(fields) if isinstance(value, dict) else len(value) == len(fields)
 
 
@@ -264,7 +264,7 @@ def _may_read(reader: Converter, writer: Converter) -> bool:
     """Return whether one member might accept the JSON of another, which is a class."""
     if reader is writer or reader.plain is not None:
         return False
-    mine, other = reader.shape, writer.shape
+    mine, other = reader.layout, writer.layout
     if mine is None or other is None or mine.fields is None or other.fields is None:
         return True
     return issubclass(other.kind, tuple) or set(other.fields) <= set(mine.fields)

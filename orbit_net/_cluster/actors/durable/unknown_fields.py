@@ -25,7 +25,7 @@ from orbit_net._cluster.actors.durable.message_fields import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from orbit_net._cluster.actors.durable.conversion import Shape
+    from orbit_net._cluster.actors.durable.conversion import Layout
 
 
 class _Kept(NamedTuple):
@@ -71,7 +71,7 @@ class UnknownFields(Visitor):
         """Return the unknown fields as ``Class.field``."""
         return {name for kept in self._unknown.values() for name in kept.names()}
 
-    def decoded(self, shape: Shape, value: Any, unknown: Any) -> None:
+    def decoded(self, layout: Layout, value: Any, unknown: Any) -> None:
         """Record an object."""
         self._objects[id(value)] = value
         if isinstance(unknown, Parsed):
@@ -82,7 +82,7 @@ class UnknownFields(Visitor):
                     self._unknown.setdefault(mark(message, fields), kept) if is_google(message) else kept, message
                 )
         elif unknown is not None:
-            self._keep(_Kept(value, shape.kind, unknown), value)
+            self._keep(_Kept(value, layout.kind, unknown), value)
 
     def _keep(self, kept: _Kept, owner: Any) -> None:
         self._unknown[id(owner)] = kept._replace(owner=owner)
@@ -93,12 +93,12 @@ class UnknownFields(Visitor):
         if (kept := self._unknown.get(id(original))) is not None and type(successor) is type(original):
             self._unknown.setdefault(id(successor), kept._replace(owner=successor))
 
-    def encoded(self, shape: Shape, value: Any, written: Any) -> None:
+    def encoded(self, layout: Layout, value: Any, written: Any) -> None:
         """Add the unknown fields to an object's JSON."""
         if not self._unknown:
             return
-        if shape.fields is not None or isinstance(value, dict):
-            self._write(shape.kind, value, written, [id(value)])
+        if layout.fields is not None or isinstance(value, dict):
+            self._write(layout.kind, value, written, [id(value)])
             return
         for message, part in messages_in(value, written):
             keys: list[int | bytes] = [*markers_of(message)] if is_google(message) else []

@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_net._cluster.actors.durable.classes import is_message
 from orbit_net._cluster.actors.durable.conversion import Mismatch
+from orbit_net._cluster.actors.durable.definition import state_type_of
 from orbit_net._cluster.actors.durable.samples import differences, leaves_of, sample_of
-from orbit_net._cluster.actors.durable.schema import state_type_of
-from orbit_net._cluster.actors.durable.shape_history import MAX_SHAPES, Step
-from orbit_net._cluster.actors.durable.shape_rules import Finding, Verdict, compare_types
-from orbit_net._cluster.actors.durable.shapes import digest, field_names
+from orbit_net._cluster.actors.durable.schema_history import MAX_SCHEMAS, Step
+from orbit_net._cluster.actors.durable.schema_rules import Finding, Verdict, compare_types
+from orbit_net._cluster.actors.durable.schemas import digest, field_names
 from orbit_net._cluster.actors.durable.step_probe import WHOLE, effect_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._cluster.actors.durable.samples import Leaves
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
-    from orbit_net._cluster.actors.durable.shape_history import History
-    from orbit_net._cluster.actors.durable.shapes import ActorShape
+    from orbit_net._cluster.actors.durable.schema_history import History
+    from orbit_net._cluster.actors.durable.schemas import ActorSchema
 
 
 class Gap(NamedTuple):
@@ -88,12 +88,12 @@ def _is_left(change: Finding, before: Leaves, after: Leaves) -> bool:
     return any(one is not None for one in values) and not _has(changed, names) and not is_copied
 
 
-def _tried(schema: ActorSchema, sample: Any, versions: Iterable[int]) -> Any:
+def _tried(definition: ActorDefinition, sample: Any, versions: Iterable[int]) -> Any:
     """Return a sample after some steps, or the error of one."""
     data = deepcopy(sample)
     try:
-        for version in versions if schema.has_hook else ():
-            data = schema.upgrade_step(data, version)
+        for version in versions if definition.has_hook else ():
+            data = definition.upgrade_step(data, version)
     except Exception as error:  # noqa: BLE001 - the hook may raise anything
         return error
     except SystemExit as error:
@@ -101,30 +101,30 @@ def _tried(schema: ActorSchema, sample: Any, versions: Iterable[int]) -> Any:
     return data
 
 
-def _read(schema: ActorSchema, sample: Any, version: int) -> Leaves | Exception:
+def _read(definition: ActorDefinition, sample: Any, version: int) -> Leaves | Exception:
     """Return the values that the class gets from a sample of a version, or the error."""
-    data = _tried(schema, sample, range(version, schema.version))
+    data = _tried(definition, sample, range(version, definition.version))
     try:
-        return data if isinstance(data, Exception) else leaves_of(schema.state.known(data))
+        return data if isinstance(data, Exception) else leaves_of(definition.state.known(data))
     except Exception as error:  # noqa: BLE001 - so may a constructor
         return error
 
 
-def _has_step(schema: ActorSchema, version: int, sample: Any = None) -> bool:
-    return bool(effect_of(schema, version, sample).paths)
+def _has_step(definition: ActorDefinition, version: int, sample: Any = None) -> bool:
+    return bool(effect_of(definition, version, sample).paths)
 
 
-def _has_unused_step(schema: ActorSchema) -> bool:
-    return _has_step(schema, schema.version) and not _has_step(schema, schema.version + 1)
+def _has_unused_step(definition: ActorDefinition) -> bool:
+    return _has_step(definition, definition.version) and not _has_step(definition, definition.version + 1)
 
 
-def _changes(old: ActorShape, new: ActorShape) -> list[Finding]:
+def _changes(old: ActorSchema, new: ActorSchema) -> list[Finding]:
     return compare_types(old, new, old["state"], new["state"], "state")
 
 
-def _renames(history: History, version: int, shape: ActorShape) -> list[Finding]:
-    shapes = (one.shape for one in history.entries if one.shape["version"] == version)
-    return [one for old in shapes for one in _changes(old, shape) if one.verdict is Verdict.ERROR and one.target]
+def _renames(history: History, version: int, schema: ActorSchema) -> list[Finding]:
+    schemas = (one.schema for one in history.entries if one.schema["version"] == version)
+    return [one for old in schemas for one in _changes(old, schema) if one.verdict is Verdict.ERROR and one.target]
 
 
 def _unambiguous(renames: list[Finding]) -> list[Finding]:
@@ -138,112 +138,114 @@ def _unambiguous(renames: list[Finding]) -> list[Finding]:
     ]
 
 
-def _was_converted(history: History, version: int, old: ActorShape | None, shape: ActorShape) -> bool:
+def _was_converted(history: History, version: int, old: ActorSchema | None, schema: ActorSchema) -> bool:
     """Return whether a release under 0.4.0, which records no steps, has evidently needed one for a version."""
-    hooked = [one.shape for one in history.entries if one.shape["version"] > 1 and "hook" not in one.shape]
-    first, previous = min(hooked, key=lambda one: one["version"], default=None), history.previous or shape
+    hooked = [one.schema for one in history.entries if one.schema["version"] > 1 and "hook" not in one.schema]
+    first, previous = min(hooked, key=lambda one: one["version"], default=None), history.previous or schema
     if first is None or first["version"] != version + 1:
         return False
     rules = {one.rule for one in _changes(old or first, first)}
     is_retyped = bool(rules - {"added", "removed"})  # otherwise the hook may only have filled in defaults
-    if "hook" in shape:
+    if "hook" in schema:
         return "hook" not in previous or is_retyped or not rules
-    return shape["version"] > version + 1 and (is_retyped or (not rules and shape["version"] > previous["version"]))
+    return schema["version"] > version + 1 and (is_retyped or (not rules and schema["version"] > previous["version"]))
 
 
-def _first_step(history: History, schema: ActorSchema, version: int, shape: ActorShape) -> Step:
-    """Return what the shapes show of a step that is not recorded, or was rolled back."""
-    shapes = [one.shape for one in history.entries]
-    own = [one for one in (*shapes, history.previous) if one is not None and one["version"] == version]
+def _first_step(history: History, definition: ActorDefinition, version: int, schema: ActorSchema) -> Step:
+    """Return what the schemas show of a step that is not recorded, or was rolled back."""
+    schemas = [one.schema for one in history.entries]
+    own = [one for one in (*schemas, history.previous) if one is not None and one["version"] == version]
     sample = sample_of(own[-1]) if own else None
     if version in history.steps:
         converts = history.steps[version].converts
     else:
-        converts = (WHOLE,) * _was_converted(history, version, own[-1] if own else None, shape)
-    is_new = (history.previous or shape)["version"] <= version
-    is_misnumbered = is_new and _has_unused_step(schema) and effect_of(schema, schema.version, sample).needed
-    if schema.is_strict or (is_misnumbered and version + 1 == schema.version):
+        converts = (WHOLE,) * _was_converted(history, version, own[-1] if own else None, schema)
+    is_new = (history.previous or schema)["version"] <= version
+    is_misnumbered = (
+        is_new and _has_unused_step(definition) and effect_of(definition, definition.version, sample).needed
+    )
+    if definition.is_strict or (is_misnumbered and version + 1 == definition.version):
         converts = converts or (WHOLE,)
-    latest = _changes(own[-1], shape) if own and is_new else []
-    renamed = {one.path for one in _renames(history, version, shape) if one in latest}
+    latest = _changes(own[-1], schema) if own and is_new else []
+    renamed = {one.path for one in _renames(history, version, schema) if one in latest}
     return Step(sample, converts, tuple(sorted(renamed)))
 
 
-def _has_steps(history: History, schema: ActorSchema, version: int, sample: Any) -> bool:
+def _has_steps(history: History, definition: ActorDefinition, version: int, sample: Any) -> bool:
     """Return whether the hook has all steps from a version to the next one that was deployed."""
-    later = [one.shape["version"] for one in history.entries if one.shape["version"] > version]
-    skipped = range(version + 1, min([schema.version, *later]))
-    return _has_step(schema, version, sample) and all(_has_step(schema, one) for one in skipped)
+    later = [one.schema["version"] for one in history.entries if one.schema["version"] > version]
+    skipped = range(version + 1, min([definition.version, *later]))
+    return _has_step(definition, version, sample) and all(_has_step(definition, one) for one in skipped)
 
 
-def _gap(history: History, schema: ActorSchema, shape: ActorShape, version: int, step: Step) -> Gap | None:
-    used, _, is_complete, _ = effect_of(schema, version, step.sample)
+def _gap(history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: Step) -> Gap | None:
+    used, _, is_complete, _ = effect_of(definition, version, step.sample)
     lost = set(step.converts) - used if is_complete else set()
     if used and (WHOLE in lost or lost != set(step.converts)):  # the step stays, perhaps for fewer fields
-        lost &= {f"state.{name}" for name in field_names(shape)}
+        lost &= {f"state.{name}" for name in field_names(schema)}
     if lost:
         return Gap(version, tuple(sorted(lost)))
     replaced = set(step.converts) - used
-    changes = [one for one in _renames(history, version, shape) if one.path in step.suspects]
-    if schema.is_strict:
+    changes = [one for one in _renames(history, version, schema) if one.path in step.suspects]
+    if definition.is_strict:
         changes = _unambiguous(changes)
     else:
         changes = [one for one in changes if one.path not in used and replaced & {one.path, WHOLE}]
     return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes)) if changes else None
 
 
-def review_steps(history: History, schema: ActorSchema, shape: ActorShape) -> tuple[History, list[Gap]]:
+def review_steps(history: History, definition: ActorDefinition, schema: ActorSchema) -> tuple[History, list[Gap]]:
     """Return the history with the steps of a class, and the gaps that no operator has accepted."""
     steps, gaps, approved = dict(history.steps), [], history.approved
-    recent = range(max(1, schema.version - MAX_SHAPES), schema.version)
-    for version in sorted({*steps, *recent, *(one.shape["version"] for one in history.entries)}):
-        if version >= schema.version:
+    recent = range(max(1, definition.version - MAX_SCHEMAS), definition.version)
+    for version in sorted({*steps, *recent, *(one.schema["version"] for one in history.entries)}):
+        if version >= definition.version:
             continue
-        is_known = version in steps and (history.previous or shape)["version"] > version
-        step = steps[version] if is_known else _first_step(history, schema, version, shape)
-        if (gap := _gap(history, schema, shape, version, step)) is not None and (
-            gap.code in approved or history.accepts_no_hook(version, shape)
+        is_known = version in steps and (history.previous or schema)["version"] > version
+        step = steps[version] if is_known else _first_step(history, definition, version, schema)
+        if (gap := _gap(history, definition, schema, version, step)) is not None and (
+            gap.code in approved or history.accepts_no_hook(version, schema)
         ):
             approved = tuple(one for one in approved if one != gap.code)
             step, gap = Step(step.sample), None
         if gap is not None:
             gaps.append(gap)
         # A step that a release has done without stays optional: the hook of a later version may ignore its argument.
-        is_optional = is_known and not step.converts and schema.version > version + 1
+        is_optional = is_known and not step.converts and definition.version > version + 1
         if gap is None and not is_optional:
-            needed = effect_of(schema, version, step.sample).needed
+            needed = effect_of(definition, version, step.sample).needed
             if needed != {WHOLE} or not step.converts:
                 step = step._replace(converts=tuple(sorted(needed)))
         steps[version] = step
     return replace(history, steps=steps, approved=approved), gaps
 
 
-def expected_gaps(history: History, schema: ActorSchema, gaps: Iterable[Gap]) -> list[Gap]:
+def expected_gaps(history: History, definition: ActorDefinition, gaps: Iterable[Gap]) -> list[Gap]:
     """Return the gaps that an actor may still have to pass, and that their sample does not pass."""
     found = []
     for gap in gaps:
         if any(one["version"] <= gap.version for one in history.stored):
             sample = history.steps[gap.version].sample
-            after = _tried(schema, sample, range(gap.version, schema.version)) if gap.changes else sample
+            after = _tried(definition, sample, range(gap.version, definition.version)) if gap.changes else sample
             if gap.affects(leaves_of(sample), leaves_of(after)):
                 found.append(gap)
     return found
 
 
-def hook_failures(history: History, schema: ActorSchema, shape: ActorShape) -> list[Finding]:
+def hook_failures(history: History, definition: ActorDefinition, schema: ActorSchema) -> list[Finding]:
     """Return why the hook cannot make the state of an earlier version readable, as far as samples show that."""
     found = []
-    for old in history.stored if schema.has_hook else ():
-        if (version := old["version"]) < schema.version:
+    for old in history.stored if definition.has_hook else ():
+        if (version := old["version"]) < definition.version:
             sample = sample_of(old)
-            error, result = _tried(schema, sample, [version]), _read(schema, sample, version)
-            is_refused = isinstance(error, Exception) and repr(error) == repr(_tried(schema, ..., [version]))
+            error, result = _tried(definition, sample, [version]), _read(definition, sample, version)
+            is_refused = isinstance(error, Exception) and repr(error) == repr(_tried(definition, ..., [version]))
             is_refused |= isinstance(error, KeyError) and repr(error) == repr(
-                effect_of(schema, version, sample).missing
+                effect_of(definition, version, sample).missing
             )
             if is_refused or isinstance(error, Mismatch):
                 found.append(Finding("step", "state", f"version {version} fails with {error!r}"))
-            after = _tried(schema, sample, range(version, schema.version))
+            after = _tried(definition, sample, range(version, definition.version))
             if isinstance(result, Exception) and not isinstance(after, Exception):
                 found += [
                     Finding("step", path, f"the hook returns a {type(value).__name__}, which is no JSON value")
@@ -251,45 +253,45 @@ def hook_failures(history: History, schema: ActorSchema, shape: ActorShape) -> l
                     for _, value in values
                     if not isinstance(value, str | int | float | tuple | None)
                 ]
-            for one in _changes(old, shape):
+            for one in _changes(old, schema):
                 if one.verdict is Verdict.FAILURE and not isinstance(after, Exception):
                     is_shown = isinstance(result, Mismatch) and _names(result.path)[:2] == _names(one.path)[:2]
-                    is_used = one.path in effect_of(schema, version, sample).paths  # perhaps only for some values
-                    is_trusted = _has_steps(history, schema, version, sample) and (is_used or not is_shown)
+                    is_used = one.path in effect_of(definition, version, sample).paths  # perhaps only for some values
+                    is_trusted = _has_steps(history, definition, version, sample) and (is_used or not is_shown)
                     if not is_trusted and _is_left(one, leaves_of(sample), leaves_of(after)):
                         found.append(one)
     return list(dict.fromkeys(found))
 
 
-def hook_leftovers(history: History, schema: ActorSchema, shape: ActorShape) -> list[Finding]:
+def hook_leftovers(history: History, definition: ActorDefinition, schema: ActorSchema) -> list[Finding]:
     """Return the values that the hook leaves under a name which the class does not read, as samples show them."""
     found = []
-    for old in history.stored if schema.has_hook else ():
-        if (version := old["version"]) >= schema.version:
+    for old in history.stored if definition.has_hook else ():
+        if (version := old["version"]) >= definition.version:
             continue
         sample = sample_of(old)
-        if not isinstance(after := _tried(schema, sample, range(version, schema.version)), dict):
+        if not isinstance(after := _tried(definition, sample, range(version, definition.version)), dict):
             continue
-        if not schema.is_strict:  # or they are gaps
-            renames = [one for one in _renames(history, version, shape) if one.path in history.steps[version].suspects]
+        if not definition.is_strict:  # or they are gaps
+            renames = [one for one in _renames(history, version, schema) if one.path in history.steps[version].suspects]
             left = [one for one in _unambiguous(renames) if _is_left(one, leaves_of(sample), leaves_of(after))]
             found += [Gap(version, (one.path,), (one,)).finding for one in left]
         # ProtoJSON accepts two names for a field.
-        if old == history.previous and not is_message(state_type_of(schema.actor_class)):
-            stray = sorted(map(str, after.keys() - {*sample, *field_names(shape)}))
+        if old == history.previous and not is_message(state_type_of(definition.actor_class)):
+            stray = sorted(map(str, after.keys() - {*sample, *field_names(schema)}))
             found += [
                 Finding("step", f"state.{name}", "the hook sets it, but no field has that name") for name in stray
             ]
     return list(dict.fromkeys(found))
 
 
-def hook_warnings(history: History, schema: ActorSchema) -> list[Finding]:
+def hook_warnings(history: History, definition: ActorDefinition) -> list[Finding]:
     """Return a finding for a step that can never run, and for a new version without a step."""
-    found, version = [], schema.version
-    if schema.has_hook and (version == 1 or _has_unused_step(schema)):
+    found, version = [], definition.version
+    if definition.has_hook and (version == 1 or _has_unused_step(definition)):
         found.append(Finding("unused", "state", f"it is called only for versions below {version}"))
     if (previous := history.previous) is not None:
-        for one in range(previous["version"], version)[:MAX_SHAPES]:
-            if not _has_step(schema, one, sample_of(previous) if one == previous["version"] else None):
+        for one in range(previous["version"], version)[:MAX_SCHEMAS]:
+            if not _has_step(definition, one, sample_of(previous) if one == previous["version"] else None):
                 return [*found, Finding("unconverted", "state", f"the values of version {one} are read as they are")]
     return found

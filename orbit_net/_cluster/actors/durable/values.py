@@ -30,8 +30,8 @@ from orbit_net._cluster.actors.durable.classes import (
 )
 from orbit_net._cluster.actors.durable.conversion import (
     Converter,
+    Layout,
     Mismatch,
-    Shape,
     below,
     checked,
     unexpected,
@@ -85,7 +85,7 @@ class Converters:
     @property
     def has_classes(self) -> bool:
         """Whether any annotation so far had a class with fields."""
-        return any(one.shape is not None for one in self._classes.values())
+        return any(one.layout is not None for one in self._classes.values())
 
     @property
     def has_constructors(self) -> bool:
@@ -117,12 +117,12 @@ class Converters:
         known = self._classes
         if origin not in known:
             known[origin] = Converter(  # this placeholder serves a class that contains itself
-                lambda one: known[origin].encode(one), lambda one: known[origin].decode(one), shape=_outline(origin)
+                lambda one: known[origin].encode(one), lambda one: known[origin].decode(one), layout=_outline(origin)
             )
             self._unfinished.add(origin)
             known[origin] = self._class(origin)
             self._unfinished.remove(origin)
-        self.has_tagged_classes |= in_union and known[origin].shape is not None
+        self.has_tagged_classes |= in_union and known[origin].layout is not None
         return _tagging(known[origin]) if in_union else known[origin]
 
     def _class(self, kind: Any) -> Converter:
@@ -186,15 +186,15 @@ def _field_names(kind: Any) -> tuple[str, ...] | None:
     return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None
 
 
-def _outline(kind: Any) -> Shape | None:
-    """Return the shape of a class that may contain itself, before its fields are compiled."""
+def _outline(kind: Any) -> Layout | None:
+    """Return the layout of a class that may contain itself, before its fields are compiled."""
     names = None if is_message(kind) else _field_names(kind)
-    return None if names is None else Shape(kind, name_of(kind), tuple(stored_names(kind, names).values()))
+    return None if names is None else Layout(kind, name_of(kind), tuple(stored_names(kind, names).values()))
 
 
 def _like_default(converter: Converter, factory: Any) -> Converter:
     """Return the converter of a field of the state, which reads a dictionary as the kind that its default is."""
-    if factory in (dataclasses.MISSING, dict, list, set) or converter.shape is not None:
+    if factory in (dataclasses.MISSING, dict, list, set) or converter.layout is not None:
         return converter
     default, decode = cache(factory), converter.decode
     return converter._replace(decode=lambda value: _like(default, decode(value)))
@@ -213,13 +213,13 @@ def _like(factory: Callable[[], Any] | None, value: Any) -> Any:
 
 def _tagging(converter: Converter) -> Converter:
     """Return a converter that tags the JSON of a class with its name."""
-    encode, _, _, shape = converter
-    if shape is None or not shape.name:
+    encode, _, _, layout = converter
+    if layout is None or not layout.name:
         return converter
 
     def write(value: Any) -> Any:
         written = encode(value)
-        return tagged(written, shape.name) if isinstance(written, (dict, list)) else written
+        return tagged(written, layout.name) if isinstance(written, (dict, list)) else written
 
     return converter._replace(encode=write)
 

@@ -12,8 +12,8 @@ import anyio
 import betterproto2
 import pytest
 
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.header import Header
-from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net.actors import Actor, stored_as, transactional
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from orbit_net.proto.orbit.shared import AddressableReferenceProto, KeyProto
@@ -594,7 +594,7 @@ async def test_union_result_keeps_its_class_across_code_versions_and_idempotent_
 
 
 def test_union_result_that_a_version_0_2_client_would_misread_is_rejected():
-    method, old_proxy = ActorSchema.of(echoing(Charge | Refund)).method("echo"), Header("slot", 1)
+    method, old_proxy = ActorDefinition.of(echoing(Charge | Refund)).method("echo"), Header("slot", 1)
     assert method.result_text([Charge(1)], old_proxy) == '[{"amount":1}]'
     assert method.result_text([Refund(2, "")], Header()) == '[{"amount":2,"reason":""}]'
     with pytest.raises(ValueError, match="would be read as another member"):

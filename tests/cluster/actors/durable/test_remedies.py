@@ -8,7 +8,7 @@ from typing import Annotated, NamedTuple
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.durable.shape_rules import RULES
+from orbit_net._cluster.actors.durable.schema_rules import RULES
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net.actors import Actor, stored_as
 from support.purses import CENTS, EUROS, check, purse, put, to_euros

@@ -8,8 +8,8 @@ import betterproto2
 import pytest
 
 from orbit_net._cluster.actors.durable.classes import stored_names
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.editable import validated
-from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net._cluster.actors.durable.values import Converters
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError
@@ -121,6 +121,6 @@ async def test_upgrade_hook_and_repair_use_stored_names(actor_cluster):
     kind, store = scripted(Plain, schema_version=2, upgrade_state=upgrade), ScriptedStore()
     store.put("Box", {"format": 1, "schema": 1, "state": {"credit": 5}})
     assert await run((await actor_cluster(kind, store=store)).actor(kind), lambda self: self.state) == Plain(500)
-    assert validated(ActorSchema.of(kind), {"credit": 7}, 2, {"credit": 5}).text == '{"credit":7}'
+    assert validated(ActorDefinition.of(kind), {"credit": 7}, 2, {"credit": 5}).text == '{"credit":7}'
     with pytest.raises(ValueError, match=r"state\.balance: the class has no such field"):
-        validated(ActorSchema.of(kind), {"balance": 7}, 2, {"credit": 5})
+        validated(ActorDefinition.of(kind), {"balance": 7}, 2, {"credit": 5})

@@ -16,8 +16,8 @@ import pytest
 
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.durable.conversion import Mismatch
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.editable import to_editable, validated
-from orbit_net._cluster.actors.durable.schema import ActorSchema
 from orbit_net._cluster.actors.durable.state import StateCodec
 from orbit_net._cluster.actors.durable.tags import with_tags
 from orbit_net.actors import Actor, stored_as
@@ -142,11 +142,11 @@ EQUAL = [
 @pytest.mark.parametrize(("first", "one", "second", "other"), EQUAL + [(*case[2:], *case[:2]) for case in EQUAL])
 def test_equal_values_of_two_union_members_keep_their_types_also_through_a_repair(first, one, second, other):
     kind = holder(first | second)
-    schema = ActorSchema.of(scripted(kind))
-    stored = schema.state.write(kind([one, other]))
-    assert described(schema.state.read(stored).value) == described([one, other])
+    definition = ActorDefinition.of(scripted(kind))
+    stored = definition.state.write(kind([one, other]))
+    assert described(definition.state.read(stored).value) == described([one, other])
     shown = write_json(to_editable(with_tags(read_json(stored.text), read_json(stored.tags or "null"))))
-    assert validated(schema, read_json(shown), 1, None) == stored
+    assert validated(definition, read_json(shown), 1, None) == stored
 
 
 def test_tagged_member_is_read_after_its_union_has_lost_the_other_member():

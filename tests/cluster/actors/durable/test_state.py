@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.durable.schema import is_durable
+from orbit_net._cluster.actors.durable.definition import is_durable
 from orbit_net._cluster.state.ids import id_of, reference_of
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
 from orbit_net.actors import Actor, ActorNode, ActorServer, ActorSettings

@@ -8,7 +8,7 @@ from decimal import Decimal
 
 import pytest
 
-from orbit_net._cluster.actors.durable.shape_guard import approve
+from orbit_net._cluster.actors.durable.schema_guard import approve
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._cluster.state.store import Write
 from orbit_net.errors import InvocationFailed

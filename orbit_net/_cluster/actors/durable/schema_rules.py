@@ -1,4 +1,4 @@
-"""Compares two shapes: what becomes of the values that one has stored when the other reads them. No I/O."""
+"""Compares two schemas: what becomes of the values that one has stored when the other reads them. No I/O."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_net._cluster.actors.durable.shapes import ActorShape
+    from orbit_net._cluster.actors.durable.schemas import ActorSchema
 
 
 class Verdict(Enum):
@@ -153,7 +153,7 @@ class Finding(NamedTuple):
         return RULES[self.rule].verdict
 
 
-def compare(old: ActorShape, new: ActorShape) -> list[Finding]:
+def compare(old: ActorSchema, new: ActorSchema) -> list[Finding]:
     """Return the changes that concern values which were stored as ``old`` and are read as ``new``.
 
     A raised version leaves errors to ``upgrade_state``, except for reminders, which that does not see.
@@ -177,17 +177,17 @@ def compare(old: ActorShape, new: ActorShape) -> list[Finding]:
     return list(dict.fromkeys(found))
 
 
-def compare_types(old: ActorShape, new: ActorShape, before: Any, after: Any, path: str) -> list[Finding]:
+def compare_types(old: ActorSchema, new: ActorSchema, before: Any, after: Any, path: str) -> list[Finding]:
     """Return the changes between two types, whose classes are in ``old`` and ``new``."""
     comparison = _Comparison(old, new)
     return [*comparison.types(before, after, path), *comparison.renames()]
 
 
-def check_form(shape: ActorShape) -> None:
-    """Visit all parts of a shape, so that a malformed one raises here and not in :func:`compare`."""
-    comparison = _Comparison(shape, shape)
-    list(comparison.types(shape["state"], shape["state"], ""))
-    for parameters in shape["methods"].values():
+def check_form(schema: ActorSchema) -> None:
+    """Visit all parts of a schema, so that a malformed one raises here and not in :func:`compare`."""
+    comparison = _Comparison(schema, schema)
+    list(comparison.types(schema["state"], schema["state"], ""))
+    for parameters in schema["methods"].values():
         list(comparison.arguments(parameters, parameters, ""))
 
 
@@ -247,7 +247,7 @@ class _Type(NamedTuple):
         return self.kind.startswith(_PROTO)
 
 
-def _members(described: Any, shape: ActorShape) -> list[_Type]:
+def _members(described: Any, schema: ActorSchema) -> list[_Type]:
     """Return the members of a union, or the one type."""
     if isinstance(described, str):
         if described not in (*_NUMBERS, *_TEXTS, "None", "bool", "Any") and not described.startswith(_PROTO):
@@ -255,13 +255,13 @@ def _members(described: Any, shape: ActorShape) -> list[_Type]:
         return [_Type(described, described.removeprefix("proto."))]
     [(kind, body)] = described.items()
     if kind == "union":
-        return [member for one in body for member in _members(one, shape)]
+        return [member for one in body for member in _members(one, schema)]
     if kind == "class":
-        found = shape["classes"][body]
+        found = schema["classes"][body]
         return [_Type(found["kind"], found.get("name", body), found)]
     if kind == "literal":
         return [_Type(kind, f"Literal{body}", body)]
-    parts = (_names(_members(one, shape)) for one in (body if isinstance(body, list) else [body]))
+    parts = (_names(_members(one, schema)) for one in (body if isinstance(body, list) else [body]))
     return [_Type(kind, f"{kind}[{', '.join(parts)}]", body)]
 
 
@@ -332,9 +332,9 @@ class _Change(NamedTuple):
 
 
 class _Comparison:
-    """Walks two shapes in step. Each pair of classes is visited once, which ends the walk of a recursive type."""
+    """Walks two schemas in step. Each pair of classes is visited once, which ends the walk of a recursive type."""
 
-    def __init__(self, old: ActorShape, new: ActorShape) -> None:
+    def __init__(self, old: ActorSchema, new: ActorSchema) -> None:
         self._old, self._new = old, new
         self._seen: set[tuple[int, int]] = set()
         self._lost: list[_Change] = []
@@ -591,12 +591,12 @@ class _Comparison:
                 yield _retyped(old, new, path)
 
 
-def _contents(described: Any, shape: ActorShape) -> list[_Type]:
+def _contents(described: Any, schema: ActorSchema) -> list[_Type]:
     """Return the members of a type except None, with each list, set or dictionary replaced by its items."""
     found = []
-    for one in _members(described, shape):
+    for one in _members(described, schema):
         if one.kind in ("list", "set", "dict"):
-            found += _contents(one.body[1] if one.kind == "dict" else one.body, shape)
+            found += _contents(one.body[1] if one.kind == "dict" else one.body, schema)
         elif one.kind != "None":
             found.append(one)
     return found

@@ -1,4 +1,4 @@
-"""The comparison of two shapes, and its table in the reference."""
+"""The comparison of two schemas, and its table in the reference."""
 
 import re
 from dataclasses import dataclass, field, make_dataclass
@@ -12,10 +12,10 @@ from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 import betterproto2
 import pytest
 
-from orbit_net._cluster.actors.durable.schema import ActorSchema
-from orbit_net._cluster.actors.durable.shape_history import MAX_BYTES, MAX_SHAPES, History
-from orbit_net._cluster.actors.durable.shape_rules import RULES, compare
-from orbit_net._cluster.actors.durable.shapes import shape_of
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
+from orbit_net._cluster.actors.durable.schema_history import MAX_BYTES, MAX_SCHEMAS, History
+from orbit_net._cluster.actors.durable.schema_rules import RULES, compare
+from orbit_net._cluster.actors.durable.schemas import schema_of
 from orbit_net.actors import Actor, stored_as
 from support import stored_actors
 from support.everything.everything.v1 import Everything
@@ -23,12 +23,12 @@ from support.everything.everything.v1 import Everything
 REFERENCE = Path(__file__).parents[4] / "docs" / "reference" / "schema-rules.md"
 
 
-def actor_shape(state, **members):
-    return shape_of(ActorSchema.of(new_class("Box", (Actor[state],), exec_body=lambda body: body.update(members))))
+def actor_schema(state, **members):
+    return schema_of(ActorDefinition.of(new_class("Box", (Actor[state],), exec_body=lambda body: body.update(members))))
 
 
-def shape(annotation, **members):
-    return actor_shape(make_dataclass("State", [("value", annotation | None, None)]), **members)
+def schema(annotation, **members):
+    return actor_schema(make_dataclass("State", [("value", annotation | None, None)]), **members)
 
 
 def rules(old, new):
@@ -146,7 +146,7 @@ CASES = [
 @pytest.mark.parametrize(("old", "new", "expected"), CASES, ids=map(str, range(len(CASES))))
 def test_change_of_a_type_matches_its_rules(old, new, expected):
     old, new = (
-        actor_shape(make_dataclass("State", [("value", list[one], field(default_factory=list))])) for one in (old, new)
+        actor_schema(make_dataclass("State", [("value", list[one], field(default_factory=list))])) for one in (old, new)
     )
     assert rules(old, new) == expected.split()
 
@@ -170,19 +170,19 @@ class NewTree:
 
 
 def test_recursive_type_is_compared_once():
-    assert [one[:2] for one in compare(actor_shape(Tree), actor_shape(NewTree))] == [("retyped", "state.size")]
+    assert [one[:2] for one in compare(actor_schema(Tree), actor_schema(NewTree))] == [("retyped", "state.size")]
 
 
 @pytest.mark.parametrize("state", [stored_actors.Everything, Everything, Tree])
 def test_class_is_compatible_with_itself(state):
-    assert compare(actor_shape(state), actor_shape(state)) == []
+    assert compare(actor_schema(state), actor_schema(state)) == []
 
 
 @pytest.mark.slow
 def test_message_of_googles_library_is_described_by_names_numbers_and_types():
     from google.protobuf import descriptor_pb2
 
-    found = actor_shape(descriptor_pb2.DescriptorProto)
+    found = actor_schema(descriptor_pb2.DescriptorProto)
     fields = found["classes"]["DescriptorProto"]["fields"]
     assert fields["nestedType"] == {"type": {"list": {"class": "DescriptorProto"}}, "number": 3}
     assert fields["name"] == {"type": "proto.string", "number": 1, "presence": True}
@@ -194,12 +194,12 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     async def swapped(self, fee: int, amount: int) -> None: ...
     async def renamed(self, total: int, fee: int, note: str = "") -> None: ...
 
-    assert rules(shape(str), shape(bytes, schema_version=2, upgrade_state=classmethod(max))) == ["trusted"]
-    assert rules(shape(str), shape(bytes, schema_version=2)) == ["hook"]
-    assert rules(shape(str, schema_version=2), shape(bytes)) == ["newer"]
-    assert rules(shape(str, _pay=old), shape(str, _pay=swapped, schema_version=2)) == ["shifted"]
-    assert rules(shape(str, _pay=old), shape(str, _pay=renamed)) == ["parameter"]
-    assert rules(shape(str, _pay=old), shape(str)) == ["method"]
+    assert rules(schema(str), schema(bytes, schema_version=2, upgrade_state=classmethod(max))) == ["trusted"]
+    assert rules(schema(str), schema(bytes, schema_version=2)) == ["hook"]
+    assert rules(schema(str, schema_version=2), schema(bytes)) == ["newer"]
+    assert rules(schema(str, _pay=old), schema(str, _pay=swapped, schema_version=2)) == ["shifted"]
+    assert rules(schema(str, _pay=old), schema(str, _pay=renamed)) == ["parameter"]
+    assert rules(schema(str, _pay=old), schema(str)) == ["method"]
 
 
 @pytest.mark.parametrize(
@@ -219,26 +219,26 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     ],
 )
 def test_renames_and_reused_names_are_told_from_separate_changes_by_their_order(deployments, expected):
-    *earlier, last = (shape(data(**{name: [int] for name in names})) for names in deployments.split())
+    *earlier, last = (schema(data(**{name: [int] for name in names})) for names in deployments.split())
     history = History()
     for one in earlier:
         history = history.starting(one)
     assert sorted({one.rule for one in history.findings(last)}) == expected.split()
 
 
-def test_full_history_first_drops_the_shapes_that_later_ones_extend():
+def test_full_history_first_drops_the_schemas_that_later_ones_extend():
     def with_fields(names, version=1):
         state = {"kind": "dataclass", "fields": {name: {"type": "int"} for name in names}}
         return {"version": version, "state": {"class": "S"}, "methods": {}, "classes": {"S": state}}
 
     first = with_fields(["removed"])
     history = History().starting(first)
-    for count in range(MAX_SHAPES):
+    for count in range(MAX_SCHEMAS):
         history = history.starting(last := with_fields(map(str, range(count))))
     history, lost = history.fitted()
-    assert ([one.shape for one in history.entries], lost) == ([first, last], 0)
+    assert ([one.schema for one in history.entries], lost) == ([first, last], 0)
     for version in range(2, 8):
         history = history.starting(last := with_fields(["x" * 100_000], version))
     history, lost = history.fitted()
-    assert (history.entries[-1].shape, lost) == (last, 3)
+    assert (history.entries[-1].schema, lost) == (last, 3)
     assert len(history.encode()) <= MAX_BYTES

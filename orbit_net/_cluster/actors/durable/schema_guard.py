@@ -1,6 +1,6 @@
-"""Keeps a node from running classes that would misread the stored state, and records their shapes in the store.
+"""Keeps a node from running classes that would misread the stored state, and records their schemas in the store.
 
-A type is *admitted* once its shape is in its record ``#schema/Type``, and no actor of the type is loaded before that.
+A type is *admitted* once its schema is in its record ``#schema/Type``, and no actor of the type is loaded before that.
 The record changes only by compare-and-swap, so of two nodes that start together, one is compared with the other.
 """
 
@@ -15,14 +15,14 @@ import anyio
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.durable.clock_mark import BEYOND
 from orbit_net._cluster.actors.durable.inspection import read_parts
-from orbit_net._cluster.actors.durable.shape_history import (
+from orbit_net._cluster.actors.durable.schema_history import (
     History,
     code_of,
     decode_history,
     errors_in,
     text_of,
 )
-from orbit_net._cluster.actors.durable.shapes import digest, shape_of
+from orbit_net._cluster.actors.durable.schemas import digest, schema_of
 from orbit_net._cluster.actors.durable.upgrade_steps import Gap, expected_gaps, hook_warnings, review_steps
 from orbit_net._cluster.state.ids import id_of
 from orbit_net._cluster.state.listing import list_actors
@@ -33,9 +33,9 @@ from orbit_net.model import AddressableReference, NoKey
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
-    from orbit_net._cluster.actors.durable.shape_rules import Finding
-    from orbit_net._cluster.actors.durable.shapes import ActorShape
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
+    from orbit_net._cluster.actors.durable.schema_rules import Finding
+    from orbit_net._cluster.actors.durable.schemas import ActorSchema
     from orbit_net._cluster.state.store import Due, StateStore
 
 _log: Final = logging.getLogger("orbit_net.messaging")
@@ -152,7 +152,7 @@ class Review(NamedTuple):
 
     Attributes:
         record: The type's record, as it was read.
-        history: The history to which the shape may be added, unless there are errors.
+        history: The history to which the schema may be added, unless there are errors.
         findings: The errors and warnings that concern stored values.
     """
 
@@ -160,23 +160,23 @@ class Review(NamedTuple):
     history: History
     findings: list[Finding]
 
-    def for_reminders(self, shape: ActorShape, methods: Collection[str] | None) -> Review:
+    def for_reminders(self, schema: ActorSchema, methods: Collection[str] | None) -> Review:
         """Return the review for a store whose reminders call only ``methods``; None stands for any."""
         if methods is None:
             return self._replace(findings=[one for one in self.findings if not one.method or errors_in([one])])
-        # From now on, reminders of these methods are stored in the new shape.
+        # From now on, reminders of these methods are stored in the new schema.
         unused = [one for one in self.findings if one.method and one.method not in methods]
         return Review(
-            self.record, self.history.accepting(shape, unused), [one for one in self.findings if one not in unused]
+            self.record, self.history.accepting(schema, unused), [one for one in self.findings if one not in unused]
         )
 
-    def after_approval(self, shape: ActorShape) -> Review:
+    def after_approval(self, schema: ActorSchema) -> Review:
         """Return the review without its errors, if an operator has accepted exactly those."""
         errors = errors_in(self.findings)
         if not errors or code_of(errors) not in self.history.approved:
             return self
         warnings = [one for one in self.findings if one not in errors]
-        return Review(self.record, self.history.accepting(shape, errors), warnings)
+        return Review(self.record, self.history.accepting(schema, errors), warnings)
 
     def errors(self, actor_type: str, option: str = _CONFIG, reminders: Collection[str] | None = None) -> list[str]:
         """Return the messages of its errors, and the command that accepts them with ``option``."""
@@ -194,25 +194,25 @@ class Review(NamedTuple):
         return [text_of(actor_type, one) for one in self.findings if one not in errors]
 
 
-async def review(store: StateStore, actor_type: str, shape: ActorShape) -> Review:
-    """Compare a shape with those of the store, and write nothing. Raises the errors of :func:`history_in`."""
+async def review(store: StateStore, actor_type: str, schema: ActorSchema) -> Review:
+    """Compare a schema with those of the store, and write nothing. Raises the errors of :func:`history_in`."""
     record = await store.load(record_of(actor_type))
     history = history_in(record, actor_type)
-    findings = history.findings(shape)
+    findings = history.findings(schema)
     if findings and not await has_actors(store, actor_type):
-        return Review(record, history.without_conflicts(shape), [])
+        return Review(record, history.without_conflicts(schema), [])
     found = Review(record, history, findings)
     if any(one.method for one in findings):
-        found = found.for_reminders(shape, await reminder_methods(store, actor_type))
-    return found.after_approval(shape)
+        found = found.for_reminders(schema, await reminder_methods(store, actor_type))
+    return found.after_approval(schema)
 
 
-class ShapeGuard:
-    """The shapes of one node's classes."""
+class SchemaGuard:
+    """The schemas of one node's classes."""
 
     def __init__(self) -> None:
-        self.shapes: dict[str, ActorShape] = {}
         self.schemas: dict[str, ActorSchema] = {}
+        self.definitions: dict[str, ActorDefinition] = {}
         self.digests: dict[str, str] = {}
         self.pending: set[str] = set()
         """The types that are not admitted yet, or whose record must be read again before their next activation."""
@@ -223,24 +223,24 @@ class ShapeGuard:
         self._versions: dict[str, int] = {}
         self._attempts: dict[str, _Attempt] = {}
 
-    def add(self, actor_type: str, schema: ActorSchema) -> None:
+    def add(self, actor_type: str, definition: ActorDefinition) -> None:
         """Register a class with state."""
-        self.shapes[actor_type] = shape_of(schema)
-        self.digests[actor_type] = digest(self.shapes[actor_type])
-        self.schemas[actor_type] = schema
+        self.schemas[actor_type] = schema_of(definition)
+        self.digests[actor_type] = digest(self.schemas[actor_type])
+        self.definitions[actor_type] = definition
         self.earlier.pop(actor_type, None)
         self.pending.add(actor_type)
 
     def invalidate(self) -> None:
         """Record that the store may have been replaced or restored."""
         self._versions.clear()
-        self.pending.update(self.shapes)
+        self.pending.update(self.schemas)
 
     async def check(self, store: StateStore) -> None:
         """Compare all pending types, and write nothing. Raises :class:`Incompatible`, and the errors of the store."""
         errors: list[str] = []
         for name in sorted(self.pending - self.earlier.keys()):
-            errors += (await review(store, name, self.shapes[name])).errors(name)
+            errors += (await review(store, name, self.schemas[name])).errors(name)
         if errors:
             raise _incompatible(errors)
 
@@ -275,17 +275,17 @@ class ShapeGuard:
                 raise attempt.error
 
     async def _record(self, store: StateStore, name: str) -> None:
-        shape, schema = self.shapes[name], self.schemas[name]
+        schema, definition = self.schemas[name], self.definitions[name]
         for _ in range(_ATTEMPTS):
-            found = await review(store, name, shape)
+            found = await review(store, name, schema)
             if errors := found.errors(name):
                 raise _incompatible(errors)
-            history, gaps = review_steps(found.history, schema, shape)
-            warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(history, schema)]
+            history, gaps = review_steps(found.history, definition, schema)
+            warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(history, definition)]
             certain = [one for one in gaps if not one.changes]  # the others need a sample
-            if (expected := expected_gaps(history, schema, certain)) and await has_actors(store, name):
+            if (expected := expected_gaps(history, definition, certain)) and await has_actors(store, name):
                 warnings += [gap_text(name, one) for one in expected]
-            history = history.starting(shape)
+            history = history.starting(schema)
             if await save(store, name, found.record, history):
                 for warning in warnings:
                     _log.warning("a class differs from its stored state: %s", warning)
@@ -294,12 +294,12 @@ class ShapeGuard:
         raise _contended(name)
 
     def _adopt(self, name: str, history: History, gaps: list[Gap]) -> None:
-        self.schemas[name].gaps = [(one, gap_text(name, one)) for one in gaps]
-        self.earlier[name] = history.earlier(self.shapes[name])
+        self.definitions[name].gaps = [(one, gap_text(name, one)) for one in gaps]
+        self.earlier[name] = history.earlier(self.schemas[name])
 
     async def refresh(self, store: StateStore, *, only_written: bool = False) -> None:
         """Read the records of the admitted types again, unless the store fails."""
-        for name in sorted((self.written if only_written else set(self.shapes)) - self.pending):
+        for name in sorted((self.written if only_written else set(self.schemas)) - self.pending):
             self.written.discard(name)
             try:
                 await self._follow(store, name)
@@ -307,19 +307,19 @@ class ShapeGuard:
                 self.written.add(name)
 
     async def _follow(self, store: StateStore, name: str) -> None:
-        """Follow a type's record, and record its shape again if that was dropped although this node may write it.
+        """Follow a type's record, and record its schema again if that was dropped although this node may write it.
 
         That happens if the store is replaced, or if a conflicting class starts while the type has no actors.
         """
-        shape, record = self.shapes[name], await store.load(record_of(name))
+        schema, record = self.schemas[name], await store.load(record_of(name))
         if record is None or record.version != self._versions.get(name):
             with suppress(Incompatible):
-                history, gaps = review_steps(history_in(record, name), self.schemas[name], shape)
+                history, gaps = review_steps(history_in(record, name), self.definitions[name], schema)
                 self._adopt(name, history, gaps)
-                if record is not None and history.has(shape):
+                if record is not None and history.has(schema):
                     self._versions[name] = record.version
-                elif History().starting(shape).fitted()[0].entries and await has_actors(store, name):
-                    await save(store, name, record, history.starting(shape))
+                elif History().starting(schema).fitted()[0].entries and await has_actors(store, name):
+                    await save(store, name, record, history.starting(schema))
 
 
 class _Attempt:

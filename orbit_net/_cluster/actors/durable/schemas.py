@@ -1,13 +1,13 @@
-"""Describes the stored form of an ``Actor`` class as JSON: its *shape*. No I/O.
+"""Describes the stored form of an ``Actor`` class as JSON: its *schema*. No I/O.
 
-A shape has the ``version`` of the class, the type of its ``state``, the parameters of the ``methods`` that a reminder
+A schema has the ``version`` of the class, the type of its ``state``, the parameters of the ``methods`` that a reminder
 could call, and the ``classes`` to which these refer. ``"hook": false`` marks a version above 1 without an
-``upgrade_state``. A shape has no default values and no module names. A type is one of::
+``upgrade_state``. A schema has no default values and no module names. A type is one of::
 
     "int"    {"list": T}    {"set": T}    {"tuple": [T, …]}    {"dict": [K, V]}
     {"union": [T, …]}    {"literal": [1, "a"]}    {"class": "key in classes"}
 
-Shapes are stored, so the description of an unchanged class must stay the same in later releases.
+Schemas are stored, so the description of an unchanged class must stay the same in later releases.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ import betterproto2
 
 from orbit_net._cluster.actors.actor_type import MethodParameters, name_of
 from orbit_net._cluster.actors.durable.classes import is_message, required_keys, stored_names, without_aliases
+from orbit_net._cluster.actors.durable.definition import state_type_of
 from orbit_net._cluster.actors.durable.scalars import SCALARS
-from orbit_net._cluster.actors.durable.schema import state_type_of
 from orbit_net._rpc.codec.fields import SCALAR_NAMES, fields_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.message import WellKnownBase
@@ -36,10 +36,10 @@ from orbit_net.message import WellKnownBase
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._cluster.actors.durable.schema import ActorSchema
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._rpc.codec.fields import Kind
 
-ActorShape: TypeAlias = dict[str, Any]
+ActorSchema: TypeAlias = dict[str, Any]
 Interface: TypeAlias = dict[str, Any]
 """The parameters of all public ``methods``, their ``results`` and ``classes``, and the targets of ``reminders``."""
 
@@ -52,28 +52,30 @@ def digest(value: Any) -> str:
     return blake2b(json.dumps(value, sort_keys=True).encode(), digest_size=6).hexdigest()
 
 
-def shape_of(schema: ActorSchema) -> ActorShape:
-    """Return the shape of a class with state."""
-    describer, actor_class = _Describer(), schema.actor_class
+def schema_of(definition: ActorDefinition) -> ActorSchema:
+    """Return the schema of a class with state."""
+    describer, actor_class = _Describer(), definition.actor_class
     state = describer.type(state_type_of(actor_class))
-    methods = {name: describer.parameters(one.function, one.signature) for name, one in _methods(schema).items()}
-    shape = {"version": schema.version, "state": state, "methods": methods, "classes": describer.classes}
-    return shape if schema.has_hook or schema.version == 1 else shape | {"hook": False}
+    methods = {name: describer.parameters(one.function, one.signature) for name, one in _methods(definition).items()}
+    schema = {"version": definition.version, "state": state, "methods": methods, "classes": describer.classes}
+    return schema if definition.has_hook or definition.version == 1 else schema | {"hook": False}
 
 
-def _methods(schema: ActorSchema) -> dict[str, MethodParameters]:
+def _methods(definition: ActorDefinition) -> dict[str, MethodParameters]:
     found = {}
-    for name in dir(schema.actor_class):
-        if name not in _HOOKS and inspect.iscoroutinefunction(inspect.getattr_static(schema.actor_class, name, None)):
+    for name in dir(definition.actor_class):
+        if name not in _HOOKS and inspect.iscoroutinefunction(
+            inspect.getattr_static(definition.actor_class, name, None)
+        ):
             with suppress(ConfigurationError):  # a private method that no reminder can call
-                found[name] = schema.method(name).parameters
+                found[name] = definition.method(name).parameters
     return found
 
 
-def interface_of(schema: ActorSchema) -> Interface:
+def interface_of(definition: ActorDefinition) -> Interface:
     """Return the interface of a class. A method counts as a reminder's if one that uses ``set_reminder`` names it."""
-    describer, methods, reminders = _Describer(), _methods(schema), set[str]()
-    for base in schema.actor_class.__mro__:
+    describer, methods, reminders = _Describer(), _methods(definition), set[str]()
+    for base in definition.actor_class.__mro__:
         for name, one in vars(base).items():
             code = getattr(inspect.unwrap(one), "__code__", None) if inspect.isfunction(one) else None
             # PyPy's built-in methods are functions with another kind of code.
@@ -96,16 +98,16 @@ def _names_in(code: CodeType) -> set[str]:
     return set(code.co_names).union(*(_names_in(one) for one in code.co_consts if isinstance(one, CodeType)))
 
 
-def field_names(shape: ActorShape) -> set[str]:
+def field_names(schema: ActorSchema) -> set[str]:
     """Return the stored names of the fields of the state itself."""
-    state = shape["state"]
-    return set(shape["classes"][state["class"]]["fields"] if isinstance(state, dict) else ())
+    state = schema["state"]
+    return set(schema["classes"][state["class"]]["fields"] if isinstance(state, dict) else ())
 
 
-def state_part(shape: ActorShape) -> Any:
-    """Return a shape without its methods, and without the classes that only they use."""
+def state_part(schema: ActorSchema) -> Any:
+    """Return a schema without its methods, and without the classes that only they use."""
     used: dict[str, Any] = {}
-    left = [shape["state"]]
+    left = [schema["state"]]
     while left:
         one = left.pop()
         if isinstance(one, list):
@@ -113,9 +115,9 @@ def state_part(shape: ActorShape) -> Any:
         elif isinstance(one, dict) and "class" not in one:
             left += one.values()
         elif isinstance(one, dict) and one["class"] not in used:
-            found = used[one["class"]] = shape["classes"][one["class"]]
+            found = used[one["class"]] = schema["classes"][one["class"]]
             left += [field["type"] for field in found.get("fields", {}).values()]
-    return [shape["version"], shape["state"], used]
+    return [schema["version"], schema["state"], used]
 
 
 def _field(kind: Any, **marks: Any) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The schema of an ``Actor`` class: the annotated types of its state, method arguments and results. No I/O."""
+"""The definition of an ``Actor`` class: the annotated types of its state, method arguments and results. No I/O."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
 
 
-class MethodSchema:
+class MethodDefinition:
     """Converts the arguments and the result of one method. Conversions raise :class:`Mismatch`."""
 
     def __init__(
@@ -83,9 +83,9 @@ class MethodSchema:
         """Whether the result may have a class in a union."""
 
     @cached_property
-    def exact(self) -> MethodSchema:
+    def exact(self) -> MethodDefinition:
         """The same method for arguments that are saved, which must keep their values and types."""
-        return MethodSchema(self.name, self._function, self.parameters, exact=True)
+        return MethodDefinition(self.name, self._function, self.parameters, exact=True)
 
     def result_text(self, value: Any, header: Header, unknown: UnknownFields | None = None) -> str:
         """Return the JSON of a result. A proxy that has sent tags gets union members by name, and unknown fields."""
@@ -144,7 +144,7 @@ class MethodSchema:
         }
 
 
-class ActorSchema:
+class ActorDefinition:
     """The state and methods of one class. Raises :class:`ConfigurationError` for an unsupported state type."""
 
     def __init__(self, actor_class: Any) -> None:
@@ -157,7 +157,7 @@ class ActorSchema:
         self.is_strict = actor_class.strict_upgrades is True
         self.gaps: Sequence[tuple[Gap, str]] = ()
         """The conversions that the hook lacks, with their messages. They depend on the store, so set them on a copy."""
-        self._methods: dict[str, MethodSchema] = {}
+        self._methods: dict[str, MethodDefinition] = {}
         name = actor_class.__name__
         if type(self.version) is not int or self.version < 1:
             raise ConfigurationError(f"{name}.schema_version is {self.version!r}; it must be a positive integer")
@@ -171,23 +171,23 @@ class ActorSchema:
             raise ConfigurationError(f"the state of {name} needs a default for each field: {error}") from None
 
     @classmethod
-    def of(cls, actor_class: type) -> ActorSchema:
-        """Return the schema of a class, which is cached on the class."""
-        schema: ActorSchema | None = vars(actor_class).get(_CACHED)
-        if schema is None:
-            schema = cls(actor_class)
-            setattr(actor_class, _CACHED, schema)
-        return schema
+    def of(cls, actor_class: type) -> ActorDefinition:
+        """Return the definition of a class, which is cached on the class."""
+        definition: ActorDefinition | None = vars(actor_class).get(_CACHED)
+        if definition is None:
+            definition = cls(actor_class)
+            setattr(actor_class, _CACHED, definition)
+        return definition
 
-    def method(self, name: str) -> MethodSchema:
-        """Return the schema of an async method, public or not. Raises :class:`ConfigurationError`."""
+    def method(self, name: str) -> MethodDefinition:
+        """Return the definition of an async method, public or not. Raises :class:`ConfigurationError`."""
         found = self._methods.get(name)
         if found is None:
             function = inspect.getattr_static(self.actor_class, name, None)
             parameters = MethodParameters.of(function)
             if function is None or parameters is None:
                 raise ConfigurationError(f"{self.actor_class.__name__} has no async method {name!r}")
-            found = self._methods[name] = MethodSchema(name, function, parameters)
+            found = self._methods[name] = MethodDefinition(name, function, parameters)
         return found
 
     def upgraded(self, data: Any, version: int) -> StoredState:

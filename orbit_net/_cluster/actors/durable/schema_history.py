@@ -1,4 +1,4 @@
-"""The shapes in which the actors of one type may be stored, and the decision whether another may join them. No I/O.
+"""The schemas in which the actors of one type may be stored, and the decision whether another may join them. No I/O.
 
 Its stored form is the record ``#schema/Type``, or an entry of a schema file::
 
@@ -14,17 +14,17 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json
-from orbit_net._cluster.actors.durable.shape_rules import RULES, Finding, Verdict, check_form, compare
-from orbit_net._cluster.actors.durable.shapes import digest, state_part
+from orbit_net._cluster.actors.durable.schema_rules import RULES, Finding, Verdict, check_form, compare
+from orbit_net._cluster.actors.durable.schemas import digest, state_part
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
-    from orbit_net._cluster.actors.durable.shapes import ActorShape
+    from orbit_net._cluster.actors.durable.schemas import ActorSchema
 
 FORMAT: Final = 1
 MAX_BYTES: Final = 512 * 1_024
-MAX_SHAPES: Final = 64
+MAX_SCHEMAS: Final = 64
 _MAX_APPROVED: Final = 16
 _OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted", "removed")
 _MIGRATED: Final = "migrated"
@@ -35,7 +35,7 @@ class Step(NamedTuple):
     """The conversion from one version to the next.
 
     Attributes:
-        sample: A state of that version, or None if its shape is unknown.
+        sample: A state of that version, or None if its schema is unknown.
         converts: The paths that ``upgrade_state`` has used in it; only ``state`` if they are unknown.
         suspects: The paths whose name has changed with the version.
     """
@@ -46,10 +46,14 @@ class Step(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A shape, with the keys of the findings against it that an operator has accepted."""
+    """A schema, with the keys of the findings against it that an operator has accepted."""
 
-    shape: ActorShape
+    schema: ActorSchema
     accepted: tuple[str, ...] = ()
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the stored form."""
+        return {"shape": self.schema, "accepted": self.accepted}
 
 
 def _key(finding: Finding) -> str:
@@ -75,11 +79,11 @@ def text_of(actor_type: str, finding: Finding, reminders: Collection[str] | None
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """The shapes of one type.
+    """The schemas of one type.
 
     Attributes:
-        entries: The shapes, in the order of their first use.
-        started: The digest of the shape with which a node has started last.
+        entries: The schemas, in the order of their first use.
+        started: The digest of the schema with which a node has started last.
         epoch: A counter of the changes of ``started``. A migration is void if it changes.
         approved: The codes that an operator has accepted, and that no node has used yet.
         steps: The conversion from each earlier version. It outlives a migration, since old records may come back.
@@ -92,60 +96,63 @@ class History:
     steps: Mapping[int, Step] = field(default_factory=dict)
 
     @property
-    def previous(self) -> ActorShape | None:
-        """The shape of the last deployment."""
-        shapes = [one.shape for one in self.entries]
-        return next((one for one in reversed(shapes) if digest(one) == self.started), shapes[-1] if shapes else None)
+    def previous(self) -> ActorSchema | None:
+        """The schema of the last deployment."""
+        schemas = [one.schema for one in self.entries]
+        return next((one for one in reversed(schemas) if digest(one) == self.started), schemas[-1] if schemas else None)
 
     @property
-    def stored(self) -> list[ActorShape]:
-        """The shapes in which state may be stored."""
-        return [one.shape for one in self.entries if _MIGRATED not in one.accepted]
+    def stored(self) -> list[ActorSchema]:
+        """The schemas in which state may be stored."""
+        return [one.schema for one in self.entries if _MIGRATED not in one.accepted]
 
-    def has(self, shape: ActorShape) -> bool:
-        """Return whether a shape is recorded."""
-        return any(one.shape == shape for one in self.entries)
+    def has(self, schema: ActorSchema) -> bool:
+        """Return whether a schema is recorded."""
+        return any(one.schema == schema for one in self.entries)
 
-    def earlier(self, shape: ActorShape) -> int:
-        """Return the number of forms of the state other than that of ``shape``."""
-        return len({digest(state_part(one)) for one in self.stored} - {digest(state_part(shape))})
+    def earlier(self, schema: ActorSchema) -> int:
+        """Return the number of forms of the state other than that of ``schema``."""
+        return len({digest(state_part(one)) for one in self.stored} - {digest(state_part(schema))})
 
-    def needs_hook(self, shape: ActorShape) -> bool:
-        """Return whether a shape without ``upgrade_state`` may misread the state of an earlier version."""
+    def needs_hook(self, schema: ActorSchema) -> bool:
+        """Return whether a schema without ``upgrade_state`` may misread the state of an earlier version."""
         return any(
             one.rule == "hook" and not {_MIGRATED, _key(one)} & set(accepted)
             for old, accepted in self.entries
-            for one in compare(old, shape)
+            for one in compare(old, schema)
         )
 
-    def accepts_no_hook(self, version: int, shape: ActorShape) -> bool:
-        """Return whether an operator has accepted that a shape reads a version without ``upgrade_state``."""
+    def accepts_no_hook(self, version: int, schema: ActorSchema) -> bool:
+        """Return whether an operator has accepted that a schema reads a version without ``upgrade_state``."""
         return any(
             one.rule == "hook" and _key(one) in accepted
             for old, accepted in self.entries
             if old["version"] == version
-            for one in compare(old, shape)
+            for one in compare(old, schema)
         )
 
-    def findings(self, shape: ActorShape) -> list[Finding]:
-        """Return the errors and warnings of a shape against all recorded ones, except the accepted ones."""
-        found = (one for findings in self._by_entry(shape) for one in findings)
+    def findings(self, schema: ActorSchema) -> list[Finding]:
+        """Return the errors and warnings of a schema against all recorded ones, except the accepted ones."""
+        found = (one for findings in self._by_entry(schema) for one in findings)
         return list(dict.fromkeys(one._replace(field=("", "")) for one in found))
 
-    def _by_entry(self, shape: ActorShape) -> list[list[Finding]]:
+    def _by_entry(self, schema: ActorSchema) -> list[list[Finding]]:
         """Return the findings against each entry.
 
         Two rules need the order of deployments. A removal and an addition are a rename only if one deployment makes
         both, and a field is used again only if the last deployment lacked it. A rollback is neither.
         """
-        changes = [[] if one.shape == shape else compare(one.shape, shape) for one in self.entries]
+        changes = [[] if one.schema == schema else compare(one.schema, schema) for one in self.entries]
         last, previous = len(changes) - 1, self.previous
-        running = [index for index, one in enumerate(self.entries) if one.shape is previous]
+        running = [index for index, one in enumerate(self.entries) if one.schema is previous]
         recent = sorted({*running, last}) if running else []
-        has_shape, has_state = self.has(shape), any(state_part(one.shape) == state_part(shape) for one in self.entries)
+        has_schema, has_state = (
+            self.has(schema),
+            any(state_part(one.schema) == state_part(schema) for one in self.entries),
+        )
 
         def is_rollback(finding: Finding) -> bool:
-            return has_shape if finding.method else has_state
+            return has_schema if finding.method else has_state
 
         added = [{(one.method, one.field): one for one in changes[index] if one.rule == "added"} for index in recent]
         removed = {one.path for index in running for one in changes[index] if one.rule == "removed"}
@@ -157,14 +164,14 @@ class History:
                 if one.rule not in _OF_ONE_DEPLOYMENT or (index in running and not is_rollback(one))
                 if one.method or _MIGRATED not in accepted
             ]
-            if not any(one.shape["version"] > old["version"] and "hook" not in one.shape for one in self.entries):
+            if not any(one.schema["version"] > old["version"] and "hook" not in one.schema for one in self.entries):
                 found = [one for one in found if one.rule != "hook"]  # none was deleted; see upgrade_steps
             if (
                 index not in running and not has_state and _MIGRATED not in accepted
             ):  # perhaps the last step of a rename in several deployments
                 renames = (one for one in changes[index] if one.rule == "renamed" and one.path in removed)
                 found += [one._replace(rule="replaced", is_alike=False) for one in renames]
-            for one in compare(old, self.entries[last].shape) if added[-1] else ():
+            for one in compare(old, self.entries[last].schema) if added[-1] else ():
                 if one.rule == "removed" and all((one.method, one.field) in fields for fields in added):
                     rule = "restored" if is_rollback(one) else "reused"
                     example = "the values that were stored before its removal come back"
@@ -176,49 +183,49 @@ class History:
         """Return the history with an operator's approval."""
         return replace(self, approved=(*(one for one in self.approved if one != code), code)[-_MAX_APPROVED:])
 
-    def accepting(self, shape: ActorShape, findings: Collection[Finding]) -> History:
-        """Accept some findings, also for later shapes, but only against the present entries."""
+    def accepting(self, schema: ActorSchema, findings: Collection[Finding]) -> History:
+        """Accept some findings, also for later schemas, but only against the present entries."""
         keys = set(map(_key, findings))
         entries = tuple(
             entry._replace(accepted=(*entry.accepted, *sorted(keys.intersection(map(_key, found)))))
-            for entry, found in zip(self.entries, self._by_entry(shape), strict=True)
+            for entry, found in zip(self.entries, self._by_entry(schema), strict=True)
         )
         return replace(self, entries=entries, approved=tuple(one for one in self.approved if one != code_of(findings)))
 
     def accepting_failures(self, findings: Collection[Finding]) -> History:
-        """Record that no state in the present shapes is affected by some findings."""
+        """Record that no state in the present schemas is affected by some findings."""
         keys = sorted(set(map(_key, findings)))
-        return replace(self, entries=tuple(Entry(shape, (*accepted, *keys)) for shape, accepted in self.entries))
+        return replace(self, entries=tuple(Entry(schema, (*accepted, *keys)) for schema, accepted in self.entries))
 
     def has_accepted(self, finding: Finding) -> bool:
-        """Return whether a finding about the state is accepted for the oldest shape."""
+        """Return whether a finding about the state is accepted for the oldest schema."""
         return not finding.method and any(_key(finding) in one.accepted for one in self.entries[:1])
 
-    def without_conflicts(self, shape: ActorShape) -> History:
-        """Drop the shapes against which ``shape`` has errors. That is right if nothing is stored."""
-        pairs = zip(self.entries, self._by_entry(shape), strict=True)
+    def without_conflicts(self, schema: ActorSchema) -> History:
+        """Drop the schemas against which ``schema`` has errors. That is right if nothing is stored."""
+        pairs = zip(self.entries, self._by_entry(schema), strict=True)
         return replace(self, entries=tuple(entry for entry, found in pairs if not errors_in(found)))
 
-    def starting(self, shape: ActorShape) -> History:
-        """Return the history after a node has started with a shape, whose new values no acceptance covers."""
-        if self.has(shape) and self.started == digest(shape):
+    def starting(self, schema: ActorSchema) -> History:
+        """Return the history after a node has started with a schema, whose new values no acceptance covers."""
+        if self.has(schema) and self.started == digest(schema):
             return self
-        entries = [Entry(shape) if one.shape == shape else one for one in self.entries]
-        if not self.has(shape):
-            entries.append(Entry(shape))
+        entries = [Entry(schema) if one.schema == schema else one for one in self.entries]
+        if not self.has(schema):
+            entries.append(Entry(schema))
         # After a rollback, the next release may use these versions for other conversions.
         undone = {
             version: Step(converts=("state",) * bool(one.converts))
             for version, one in self.steps.items()
-            if version >= shape["version"]
+            if version >= schema["version"]
         }
-        return History(tuple(entries), digest(shape), self.epoch + 1, self.approved, {**self.steps, **undone})
+        return History(tuple(entries), digest(schema), self.epoch + 1, self.approved, {**self.steps, **undone})
 
-    def migrated(self, shape: ActorShape, *, has_unknown: bool, methods: Collection[str] | None) -> History:
-        """Retire the shapes that no longer matter once all state has been rewritten in ``shape``.
+    def migrated(self, schema: ActorSchema, *, has_unknown: bool, methods: Collection[str] | None) -> History:
+        """Retire the schemas that no longer matter once all state has been rewritten in ``schema``.
 
         A migration keeps unknown fields, if it ``has_unknown``, and the arguments of the reminders of ``methods``; None
-        stands for any method. The shapes that describe those stay.
+        stands for any method. The schemas that describe those stay.
         """
 
         def matters(one: Finding) -> bool:
@@ -226,26 +233,26 @@ class History:
                 return one.verdict is not Verdict.SAFE and (methods is None or one.method in methods)
             return has_unknown and one.rule == "removed"
 
-        same = {"version": shape["version"]}  # a hook may have left a removed field in place
+        same = {"version": schema["version"]}  # a hook may have left a removed field in place
         kept = (
-            one if one.shape == shape or _MIGRATED in one.accepted else Entry(one.shape, (*one.accepted, _MIGRATED))
+            one if one.schema == schema or _MIGRATED in one.accepted else Entry(one.schema, (*one.accepted, _MIGRATED))
             for one in self.entries
-            if one.shape == shape or any(map(matters, compare(one.shape | same, shape)))
+            if one.schema == schema or any(map(matters, compare(one.schema | same, schema)))
         )
-        return replace(self, entries=tuple(sorted(kept, key=lambda one: one.shape == shape)), started=digest(shape))
+        return replace(self, entries=tuple(sorted(kept, key=lambda one: one.schema == schema)), started=digest(schema))
 
     def without_redundant(self) -> History:
-        """Drop each shape to which a later one has only added, except the one that was started last."""
+        """Drop each schema to which a later one has only added, except the one that was started last."""
         entries = tuple(
             one
             for index, one in enumerate(self.entries)
-            if digest(one.shape) == self.started
-            or not any(_extends(later.shape, one.shape) for later in self.entries[index + 1 :])
+            if digest(one.schema) == self.started
+            or not any(_extends(later.schema, one.schema) for later in self.entries[index + 1 :])
         )
         return replace(self, entries=entries)
 
     def fitted(self) -> tuple[History, int]:
-        """Return a history that fits a record, and the number of shapes that it has lost although they matter."""
+        """Return a history that fits a record, and the number of schemas that it has lost although they matter."""
         history, lost = self if _fits(self) else self.without_redundant(), 0
         if len(history.encode()) > MAX_BYTES:
             steps = {version: Step(converts=("state",) * bool(one.converts)) for version, one in self.steps.items()}
@@ -256,7 +263,7 @@ class History:
 
     def encode(self) -> bytes:
         """Return the data of the record."""
-        schemas = [one._asdict() for one in self.entries]
+        schemas = [one.to_json() for one in self.entries]
         fields = {"schemas": schemas, "started": self.started, "epoch": self.epoch, "approved": self.approved}
         return json.dumps({"format": FORMAT, **fields, **self.step_fields()}, separators=(",", ":")).encode()
 
@@ -275,7 +282,7 @@ def read_steps(stored: Mapping[str, Any]) -> dict[int, Step]:
 
 
 def _fits(history: History) -> bool:
-    return len(history.entries) <= MAX_SHAPES and len(history.encode()) <= MAX_BYTES
+    return len(history.entries) <= MAX_SCHEMAS and len(history.encode()) <= MAX_BYTES
 
 
 def decode_history(data: bytes) -> History:
@@ -292,20 +299,20 @@ def decode_history(data: bytes) -> History:
     raise ValueError(f"it has format {stored['format']!r:.20}, and this release reads only {FORMAT}")
 
 
-def read_entry(shape: Any, accepted: Any) -> Entry:
+def read_entry(schema: Any, accepted: Any) -> Entry:
     """Return an entry from parsed JSON. Raises :class:`ValueError` unless it is well-formed."""
     try:
-        state_part(shape)
-        check_form(shape)
-        if type(shape["version"]) is int:
-            return Entry(shape, tuple(map(str, accepted)))
+        state_part(schema)
+        check_form(schema)
+        if type(schema["version"]) is int:
+            return Entry(schema, tuple(map(str, accepted)))
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
         pass
     raise ValueError("a schema is incomplete or malformed")
 
 
 def _extends(new: Any, old: Any, depth: int = 0) -> bool:
-    """Return whether a shape differs from another only by further classes, fields, members, methods or parameters."""
+    """Return whether a schema differs from another only by further classes, fields, members, methods or parameters."""
     if depth < 4 and isinstance(old, dict) and isinstance(new, dict):
         return all(name in new and _extends(new[name], one, depth + 1) for name, one in old.items())
     return bool(new == old)
