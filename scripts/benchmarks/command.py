@@ -44,7 +44,7 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> int:
     if options.render or (writes and options.only):
         data = json.loads((root / DATA).read_text("utf-8"))
     else:
-        rounds, seconds = (1, 0.02) if options.quick else (9, 0.25)
+        rounds, seconds = (1, 0.02) if options.quick else (25, 0.25)
         data = {**describe(options.pypy, options.free_threaded), "rounds": rounds, "seconds": seconds, "sections": {}}
     failed = [] if options.render else _run(data, options, root / DATA if writes else None)
     if writes:

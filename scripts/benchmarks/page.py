@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import mul, truediv
-from statistics import median
+from statistics import median, quantiles
 from typing import Any
 
 from .rounds import Samples
@@ -22,8 +22,9 @@ _HEAD = """\
 The last full run: {date}, Linux on {machine}; {versions}.
 
 Client and server are separate processes on one machine, joined by loopback TCP. After a warm-up, the compared cases
-take turns in {rounds} rounds of at least {seconds:g} s each. Figures are medians, and ratios are taken within each
-round. Small differences are noise.
+take turns in rounds of at least {seconds:g} s each. A ratio is taken within each round, because the machine's speed drifts.
+Each figure is the median of the rounds, and **±** is its approximate 95 % confidence interval: 1.57 times the
+interquartile range, divided by the root of the number of rounds. For a pair it is the wider of the two.
 
 A pair such as 40/50 is the CPU time per call of the **client/server**, in all threads. **×** is the ratio to the
 table's first row. *orbit_net* is the native API, and *adapter* is the grpcio program, unchanged, on the
@@ -49,29 +50,40 @@ def _figure(value: float) -> str:
     return f"{value:.1f}" if value < 10 else f"{float(f'{value:.3g}'):,.0f}"
 
 
+def _medians(series: Sequence[Sequence[float]], show: Callable[[float], str], unit: str) -> str:
+    """Format the median of each series, and the widest of their confidence intervals (McGill, Tukey and Larsen)."""
+    text = "/".join(show(median(values)) for values in series) + unit
+    if (rounds := len(series[0])) < 3:
+        return text
+    spread = max((high - low) / (middle or 1) for low, middle, high in map(quantiles, series))
+    return f"{text} ±{157 * spread / rounds**0.5:.0f} %"
+
+
 def _value(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per: int = 1) -> Cell:
-    return lambda samples, peer: "/".join(_figure(median(samples[peer][work][name]) / per) for name in names) + unit
+    return lambda samples, peer: _medians(
+        [[one / per for one in samples[peer][work][name]] for name in names], _figure, unit
+    )
 
 
-def _ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
-    return f"{median(map(truediv, ours, theirs)):.2f}"
+def _ratios(*pairs: tuple[Sequence[float], Sequence[float]]) -> str:
+    return _medians([list(map(truediv, *pair)) for pair in pairs], "{:.2f}".format, "×")
 
 
 def _relative(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per: int = 1) -> Cell:
     """A column with the values of the first peer, and the ratios of the others to it."""
 
     def cell(samples: Samples, peer: str) -> str:
-        first = next(iter(samples))
+        first = next(iter(samples), "")
         if peer == first:
             return _value(work, names, unit, per)(samples, peer)
-        return "/".join(_ratio(samples[peer][work][name], samples[first][work][name]) for name in names) + "×"
+        return _ratios(*((samples[peer][work][name], samples[first][work][name]) for name in names))
 
     return cell
 
 
 def _durable_share(samples: Samples, peer: str) -> str:
     bare, stateless, durable = (samples[peer][work]["rate"] for work in ("bare", "stateless", "durable"))
-    return _ratio(durable, list(map(min, bare, stateless)))
+    return _ratios((durable, list(map(min, bare, stateless))))
 
 
 def _busy_cores(samples: Samples, peer: str) -> str:
@@ -81,7 +93,7 @@ def _busy_cores(samples: Samples, peer: str) -> str:
 
 def _first_call(work: str, samples: Samples, peer: str) -> str:
     first, second = (samples[peer][work][name] for name in ("first_us", "second_us"))
-    return f"{_figure(median(first))} ÷ {_figure(median(second))} µs = {_ratio(first, second)}"
+    return f"{_ratios((first, second))} of {_figure(median(second))} µs"
 
 
 def _percent(work: str, samples: Samples, peer: str) -> str:
@@ -105,11 +117,7 @@ _TYPICAL = {
     "rows-100": "100 rows",
     "vectors": "16 vectors",
 }
-_PER_ROW = {
-    "per row of 100": _value("rows-100", per=100),
-    "per row of 1,000": _value("rows-1000", per=1_000),
-    "1,000 rows": _relative("rows-1000", unit=" ms", per=1_000),
-}
+_LARGE = {"1,000 rows": _relative("rows-1000", unit=" ms", per=1_000)}
 _WEB = {"one at a time": "one-string", "16 in flight": "string"}
 _CALLERS = {"1 caller": "one", "64 callers": "many"}
 
@@ -122,12 +130,12 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
 
         *orbit_net* uses its own generated messages, in pure Python. The others use protobuf in C: *grpcio* through
         `grpc.aio`, and `_pb2` through the native API.""",
-        {title: _relative(work) for work, title in _TYPICAL.items()} | _PER_ROW,
+        {title: _relative(work) for work, title in _TYPICAL.items()} | _LARGE,
     ),
     "pure": (
         "Typical calls with protobuf in pure Python",
         "The same calls with `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`, which does not affect our own messages.",
-        {title: _relative(work) for work, title in _TYPICAL.items() if work != "one-row"} | _PER_ROW,
+        {title: _relative(work) for work, title in _TYPICAL.items() if work != "one-row"} | _LARGE,
     ),
     "arrays": (
         "Vectors as NumPy arrays",
@@ -177,7 +185,7 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         {
             "one at a time": _relative("one-by-one"),
             "64 in flight": _relative("unary"),
-            "calls/s at 64": _rate("unary"),
+            "calls/s at 64": _relative("unary", ["rate"], ""),
             "3 MB": _relative("3mb", unit=" ms", per=1_000),
             "stream, ping-pong": _relative("ping-pong"),
             "stream, pipelined": _relative("pipelined"),
@@ -186,7 +194,7 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     "link": (
         "A distant link",
         """Elapsed time with default settings, through a relay with a round trip of 100 ms, 100 Mbit/s and a queue of
-        200 ms, in three rounds. The relay models neither loss nor slow start. A stream has 16 MB in 256 messages, and
+        200 ms. The relay models neither loss nor slow start. A stream has 16 MB in 256 messages, and
         *warm* follows the same transfer on its connection. Percentages are of the link's rate, from request to end. The
         snapshot's time is that of adding a Raft member, from connecting until it has restored the state.""",
         {
@@ -295,7 +303,11 @@ def section(name: str, samples: Samples) -> str:
     """Return a section of the page, or nothing if it has no samples."""
     title, text, columns = TABLES[name]
     rows = [[peer, *(_text(cell, samples, peer) for cell in columns.values())] for peer in samples]
-    return "\n\n".join([f"## {title}", re.sub("\n +", "\n", text), _table([" ", *columns], rows)]) if rows else ""
+    if not rows:
+        return ""
+    rounds = max(len(values) for peer in samples.values() for work in peer.values() for values in work.values())
+    head = [f"{rounds} round{'s' * (rounds > 1)}", *columns]
+    return "\n\n".join([f"## {title}", re.sub("\n +", "\n", text), _table(head, rows)])
 
 
 def benchmarks(data: Mapping[str, Any]) -> str:
@@ -304,11 +316,27 @@ def benchmarks(data: Mapping[str, Any]) -> str:
     return _HEAD.format(**data) + "\n".join([*filter(None, sections), _FOOT])
 
 
+_HEADLINE = (
+    ("Client/server CPU, reply of 1 row", "typical", "1 row"),
+    ("100 rows", "typical", "100 rows"),
+    ("1,000 rows", "typical", "1,000 rows"),
+    ("Time for 16 MB at a round trip of 100 ms", "link", "stream down"),
+    ("Useful work at twice the capacity", "overload", "at 2×"),
+)
+"""The README's rows: each repeats two cells of the page, given by section and column."""
+_COMPARED = {
+    "typical": ("grpcio", "orbit_net, asyncio"),
+    "link": ("grpcio", "orbit_net"),
+    "overload": ("computes: grpc.aio", "computes: orbit_net, asyncio"),
+}
+
+
 def readme(data: Mapping[str, Any], text: str) -> str:
     """Return the README ``text`` with a new first table under its heading "Performance"."""
-    samples = data["sections"].get("typical", {})
-    peers = {"orbit_net, asyncio": "orbit_net, pure Python", "grpcio": "grpcio, protobuf in C"}
-    rows = [[title, *(_text(_value(work), samples, peer) for peer in peers)] for work, title in _TYPICAL.items()]
-    table = _table([f"Client/server CPU per call, {data['machine']}", *peers.values()], rows)
+    rows = [
+        [title, *(_text(TABLES[name][2][column], data["sections"].get(name, {}), peer) for peer in _COMPARED[name])]
+        for title, name, column in _HEADLINE
+    ]
+    table = _table([data["machine"], "grpcio", "orbit_net"], rows)
     before, after = re.split(r"(?<=## Performance\n\n)(?:\|.*\n)+", text)
     return before + table + after
