@@ -22,8 +22,8 @@ _HEAD = """\
 The last full run: {date}, Linux on {machine}; {versions}.
 
 Client and server are separate processes on one machine, joined by loopback TCP. After a warm-up, the compared cases
-take turns in rounds of at least {seconds:g} s each. A ratio is taken within each round, because the machine's speed drifts.
-Each figure is the median of the rounds, and **±** is its approximate 95 % confidence interval: 1.57 times the
+take turns in rounds of at least {seconds:g} s each. A ratio is taken within each round, because the machine's speed
+drifts. Each figure is the median of the rounds, and **±** is its approximate 95 % confidence interval: 1.57 times the
 interquartile range, divided by the root of the number of rounds. For a pair it is the wider of the two.
 
 A pair such as 40/50 is the CPU time per call of the **client/server**, in all threads. **×** is the ratio to the
