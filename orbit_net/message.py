@@ -56,7 +56,7 @@ from orbit_net._rpc.codec.json_reader import from_dict, from_json
 from orbit_net._rpc.codec.json_values import write_duration, write_timestamp
 from orbit_net._rpc.codec.json_writer import to_dict
 from orbit_net._rpc.codec.oneofs import enforce_oneofs
-from orbit_net._rpc.codec.pool import URL_PREFIX, find_type, register
+from orbit_net._rpc.codec.pool import FILES, URL_PREFIX, find_type, register
 from orbit_net._rpc.codec.runtime import ZERO
 from orbit_net.errors import EncodeError
 
@@ -80,6 +80,7 @@ __all__ = [
     "declare",
     "field",
     "get_or_default",
+    "register_files",
 ]
 
 _T = TypeVar("_T")
@@ -167,6 +168,16 @@ def dataclass(cls: type[_T]) -> type[_T]:
     """Make a generated message class a dataclass when it is first used, which saves most of the time of an import."""
     defer_dataclass(cls)
     return cls
+
+
+def register_files(
+    pool: betterproto2.MessagePool, files: dict[str, bytes], imports: dict[str, bytes] | None = None
+) -> None:
+    """Record a generated module's serialized file descriptors by name, without parsing them.
+
+    :mod:`orbit_net.protobuf` reads them. ``imports`` are copies, used unless another module has the file as its own.
+    """
+    vars(pool).setdefault(FILES, []).append((files, imports or {}))
 
 
 def get_or_default(message: betterproto2.Message, name: str) -> Any:

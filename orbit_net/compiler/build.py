@@ -97,7 +97,7 @@ def generate_files(
         refuse_without_package(needed)
     if arrays is None:
         arrays = array_fields(files, names, parameters.arrays, ())
-    generated |= generate_messages(needed, symbols, generated, arrays)
+    generated |= generate_messages(needed, symbols, generated, arrays, files)
     renames = chain(
         renamed_types(needed, symbols, on_path=parameters.on_path), renamed_members(needed, symbols), renames
     )

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from .frontend.tree import File
 
-__all__ = ["closure", "generated_extensions", "with_classes"]
+__all__ = ["closure", "embedded_imports", "generated_extensions", "with_classes"]
 
 _OPTIONS = "google/protobuf/descriptor.proto"
 
@@ -39,6 +39,18 @@ def with_classes(names: Collection[str], files: Sequence[File]) -> list[File]:
                 yield from (target.file.name for target in node.targets)
 
     return _reached(names, files, needs)
+
+
+def embedded_imports(own: Sequence[File], files: Sequence[File]) -> list[File]:
+    """Return the imports whose descriptors the module of the files ``own`` must contain.
+
+    The type of a field is in a module that it imports, which has the descriptors of that file and of its imports.
+    """
+    fields = (node for file in own for node in file.walk() if isinstance(node, Field) and not node.extended)
+    elsewhere = {field.target.file.name for field in fields if field.target}
+    names = {file.name for file in own}
+    reached = _reached(names, files, lambda file: (one.name for one in file.imports if one.name not in elsewhere))
+    return [file for file in reached if file.name not in names]
 
 
 def generated_extensions(file: File) -> Iterator[Field]:

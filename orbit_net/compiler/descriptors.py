@@ -5,17 +5,19 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
+from orbit_net._rpc.codec.pool import PROTOBUF_FILES
+
 from .comments import comments_by_name, docstring
 from .frontend.writer import serialize
 from .layout import LINE_LENGTH
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from .frontend.tree import File
     from .model import Module
 
-__all__ = ["bytes_literals", "descriptors_name", "descriptors_source"]
+__all__ = ["bytes_literals", "descriptors_argument", "descriptors_name", "descriptors_source"]
 
 
 _WIDTH = LINE_LENGTH - len('    b"",')
@@ -49,6 +51,16 @@ def descriptors_source(module: Module) -> str:
     return "\n".join([*lines, ""])
 
 
+def descriptors_argument(files: Iterable[File]) -> str:
+    """Return the lines of a dict of descriptors by file name, without those that google.protobuf has."""
+    lines = []
+    for file in files:
+        if file.name not in PROTOBUF_FILES:
+            literals = bytes_literals(serialize(file, source_info=False), _WIDTH - 4)
+            lines += [f"{file.name!r}:", *literals[:-1], f"{literals[-1]},"]
+    return "\n        ".join(["    {", *lines]) + "\n    },\n" if lines else ""
+
+
 def _title(package: str) -> str:
     return f"the proto package ``{package}``" if package else "the files without a proto package"
 
@@ -61,10 +73,10 @@ def _entry(file: File) -> Iterator[str]:
     yield f"    {last},"
 
 
-def bytes_literals(data: bytes) -> list[str]:
+def bytes_literals(data: bytes, width: int = _WIDTH) -> list[str]:
     """Return bytes literals, to be written below each other, that are ``data`` together."""
     text, start, lines = data.decode("latin-1").translate(_ESCAPES), 0, []
-    while line := _WHOLE_ESCAPES.match(text, start, start + _WIDTH):
+    while line := _WHOLE_ESCAPES.match(text, start, start + width):
         lines.append(f'b"{line[0]}"')
         start = line.end()
     return lines

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from .casing import pascal_case, snake_case
 from .comments import docstring, full_comment
-from .dependencies import generated_extensions
+from .dependencies import embedded_imports, generated_extensions
+from .descriptors import descriptors_argument
 from .errors import CompileError
 from .fields import WRAPPERS, FieldWriter
 from .frontend.features import is_closed
@@ -46,11 +47,12 @@ _BASES: Final = {
 
 
 def generate_messages(
-    files: Iterable[File], symbols: Symbols, others: Iterable[str], arrays: Collection[Field] = ()
+    files: Iterable[File], symbols: Symbols, others: Iterable[str], arrays: Collection[Field], linked: Sequence[File]
 ) -> dict[str, str]:
     """Return the modules of messages, the packages around them and the message pool, by their paths.
 
-    ``others`` are the paths of the stub modules. Raises CompileError if one is named like a class.
+    ``others`` are the paths of the stub modules. Raises CompileError if one is named like a class. ``linked`` has
+    all files, with their imports.
     """
     packages: dict[str, list[File]] = {}
     for file in sorted(files, key=lambda file: file.name):
@@ -61,7 +63,7 @@ def generate_messages(
     generated |= {_path(package): PLAIN_PACKAGE for package in submodules}
     for package, sources in packages.items():
         below = submodules[package] | symbols.present[package]
-        generated[_path(package)] = _ModuleWriter(package, sources, symbols, below, arrays).text()
+        generated[_path(package)] = _ModuleWriter(package, sources, symbols, below, arrays).text(linked)
     return generated | {"py.typed": ""}
 
 
@@ -98,12 +100,13 @@ class _ModuleWriter:
         attributes = (name for fields in (*self._fields.values(), *self._extensions.values()) for name in fields)
         self._names = Namespace(package, submodules, [*self._classes, *attributes])
 
-    def text(self) -> str:
+    def text(self, linked: Sequence[File]) -> str:
         classes = [
             *(self._enum(name, node) for name, node in self._classes.items() if isinstance(node, Enum)),
             *(self._message(name, node) for name, node in self._classes.items() if isinstance(node, Message)),
             *(self._extension_class(*each) for each in sorted(self._extensions.items())),
         ]
+        descriptors = self._descriptors(linked)
         exported = [f'"{name}"' for name in self._classes]
         header = f"{MARK}# sources: {', '.join(file.name for file in self._files)}"
         if arrays := [
@@ -115,7 +118,16 @@ class _ModuleWriter:
             *self._names.imports(),
             collection("__all__ = [", exported, "]") if exported else "__all__ = ()",
         ]
-        return "\n\n\n".join(filter(None, ["\n\n".join(head), *classes, self._names.late_imports()])) + "\n"
+        return (
+            "\n\n\n".join(filter(None, ["\n\n".join(head), *classes, self._names.late_imports(), descriptors])) + "\n"
+        )
+
+    def _descriptors(self, linked: Sequence[File]) -> str:
+        """Return the statement that registers the file descriptors."""
+        if not (own := descriptors_argument(self._files)):
+            return ""
+        imports = descriptors_argument(embedded_imports(self._files, linked))
+        return f"{self._names.runtime('register_files')}(\n    {self._names.pool()},\n{own}{imports})"
 
     def _enum(self, name: str, enum: Enum) -> str:
         members = value_names(enum, name)

@@ -39,7 +39,10 @@ _SECTIONS = {
     "details": {_MAIN: "RichStatus StatusDetailsCodec", "Detail messages": "ErrorInfo *"},
     "interceptor": {_MAIN: "Interceptor Call"},
     "codec": {_MAIN: "Codec"},
-    "message": {_MAIN: "Message Enum ClosedEnum get_or_default", "Used by generated code": "field *Base"},
+    "message": {
+        _MAIN: "Message Enum ClosedEnum get_or_default",
+        "Used by generated code": "field register_files *Base",
+    },
     "health": {_MAIN: "HealthRegistry GrpcHealthService ServingStatus"},
     "testing": {
         _MAIN: "ChannelFor ActorCluster virtual_time VirtualClock",

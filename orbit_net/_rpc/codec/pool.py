@@ -29,6 +29,14 @@ SPECIAL: Final = frozenset(
 WELL_KNOWN_FILES: Final = ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers", "type", "api")
 """The files in ``google/protobuf`` that, with their imports, declare all the well-known types."""
 
+PROTOBUF_FILES: Final = tuple(
+    f"google/protobuf/{name}.proto" for name in (*WELL_KNOWN_FILES, "source_context", "descriptor", "compiler/plugin")
+)
+"""The files whose descriptors come with google.protobuf, so that generated modules leave them out."""
+
+FILES: Final = "_orbit_net_files"
+"""The attribute of a message pool that lists the arguments of each :func:`orbit_net.message.register_files`."""
+
 _EXTENSIONS: Final = "_orbit_net_extensions"
 
 

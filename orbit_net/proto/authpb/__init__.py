@@ -44,3 +44,16 @@ class UserAddOptions(_pb.Message, name="authpb.UserAddOptions", pool=default_mes
 
     no_password: "bool" = _pb.declare(1, "bool")
     """The user has no password, and comes by certificate."""
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'authpb/auth.proto':
+        b"\x0a\x11authpb/auth.proto\x12\x06authpb\"1\x0a\x0eUserAddOptions\x12\x1f\x0a\x0bno_password\x18\x01 \x01("
+        b"\x08R\x0anoPassword\"\x9c\x01\x0a\x0aPermission\x123\x0a\x08permType\x18\x01 \x01(\x0e2\x17.authpb.Permissio"
+        b"n.TypeR\x08permType\x12\x10\x0a\x03key\x18\x02 \x01(\x0cR\x03key\x12\x1b\x0a\x09range_end\x18\x03 \x01(\x0cR"
+        b"\x08rangeEnd\"*\x0a\x04Type\x12\x08\x0a\x04READ\x10\x00\x12\x09\x0a\x05WRITE\x10\x01\x12\x0d\x0a\x09READWRIT"
+        b"E\x10\x02b\x06proto3",
+    },
+)

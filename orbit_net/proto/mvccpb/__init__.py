@@ -56,3 +56,18 @@ class KeyValue(_pb.Message, name="mvccpb.KeyValue", pool=default_message_pool):
 
     lease: "int" = _pb.declare(6, "int64")
     """The lease that the key dies with; 0 for none."""
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'mvccpb/kv.proto':
+        b"\x0a\x0fmvccpb/kv.proto\x12\x06mvccpb\"\xae\x01\x0a\x08KeyValue\x12\x10\x0a\x03key\x18\x01 \x01(\x0cR\x03key"
+        b"\x12'\x0a\x0fcreate_revision\x18\x02 \x01(\x03R\x0ecreateRevision\x12!\x0a\x0cmod_revision\x18\x03 \x01(\x03"
+        b"R\x0bmodRevision\x12\x18\x0a\x07version\x18\x04 \x01(\x03R\x07version\x12\x14\x0a\x05value\x18\x05 \x01(\x0c"
+        b"R\x05value\x12\x14\x0a\x05lease\x18\x06 \x01(\x03R\x05lease\"\xa3\x01\x0a\x05Event\x12+\x0a\x04type\x18\x01 "
+        b"\x01(\x0e2\x17.mvccpb.Event.EventTypeR\x04type\x12 \x0a\x02kv\x18\x02 \x01(\x0b2\x10.mvccpb.KeyValueR\x02kv"
+        b"\x12)\x0a\x07prev_kv\x18\x03 \x01(\x0b2\x10.mvccpb.KeyValueR\x06prevKv\" \x0a\x09EventType\x12\x07\x0a\x03PU"
+        b"T\x10\x00\x12\x0a\x0a\x06DELETE\x10\x01b\x06proto3",
+    },
+)

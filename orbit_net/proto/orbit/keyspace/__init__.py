@@ -44,3 +44,17 @@ class SnapshotPart(_pb.Message, name="orbit.keyspace.SnapshotPart", pool=default
 
 
 from ... import mvccpb
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'orbit/keyspace/keyspace.proto':
+        b"\x0a\x1dorbit/keyspace/keyspace.proto\x12\x0eorbit.keyspace\x1a\x0fmvccpb/kv.proto\"0\x0a\x0cGrantedLease"
+        b"\x12\x0e\x0a\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\x0a\x03ttl\x18\x02 \x01(\x03R\x03ttl\"\xe2\x01\x0a\x0cSn"
+        b"apshotPart\x12\x1a\x0a\x08revision\x18\x01 \x01(\x03R\x08revision\x12\x1c\x0a\x09compacted\x18\x02 \x01(\x03"
+        b"R\x09compacted\x124\x0a\x06leases\x18\x03 \x03(\x0b2\x1c.orbit.keyspace.GrantedLeaseR\x06leases\x12$\x0a\x04"
+        b"keys\x18\x04 \x03(\x0b2\x10.mvccpb.KeyValueR\x04keys\x12*\x0a\x07changes\x18\x05 \x03(\x0b2\x10.mvccpb.KeyVa"
+        b"lueR\x07changes\x12\x10\x0a\x03end\x18\x06 \x01(\x08R\x03endb\x06proto3",
+    },
+)

@@ -512,3 +512,98 @@ class ProofProto(_pb.Message, name="orbit.shared.ProofProto", pool=default_messa
 
 
 from ...google import protobuf as google_protobuf
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'orbit/shared/addressable.proto':
+        b"\x0a\x1eorbit/shared/addressable.proto\x12\x0corbit.shared\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17orb"
+        b"it/shared/node.proto\"\xa3\x01\x0a\x08KeyProto\x12\x1f\x0a\x0astring_key\x18\x01 \x01(\x09H\x00R\x09stringKe"
+        b"y\x12\x1d\x0a\x09int32_key\x18\x02 \x01(\x05H\x00R\x08int32Key\x12\x1d\x0a\x09int64_key\x18\x03 \x01(\x03H"
+        b"\x00R\x08int64Key\x121\x0a\x06no_key\x18\x04 \x01(\x0b2\x18.orbit.shared.NoKeyProtoH\x00R\x05noKeyB\x05\x0a"
+        b"\x03key\"\x0c\x0a\x0aNoKeyProto\"p\x0a\x19AddressableReferenceProto\x12)\x0a\x10addressable_type\x18\x01 "
+        b"\x01(\x09R\x0faddressableType\x12(\x0a\x03key\x18\x02 \x01(\x0b2\x16.orbit.shared.KeyProtoR\x03key\"\xa1\x01"
+        b"\x0a#NamespacedAddressableReferenceProto\x12\x1c\x0a\x09namespace\x18\x01 \x01(\x09R\x09namespace\x12\\\x0a"
+        b"\x15addressable_reference\x18\x02 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x14addressableReferenc"
+        b"e\"\x84\x02\x0a\x15AddressableLeaseProto\x12E\x0a\x09reference\x18\x01 \x01(\x0b2'.orbit.shared.AddressableR"
+        b"eferenceProtoR\x09reference\x122\x0a\x07node_id\x18\x02 \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06nodeId"
+        b"\x129\x0a\x0aexpires_at\x18\x03 \x01(\x0b2\x1a.google.protobuf.TimestampR\x09expiresAt\x125\x0a\x08renew_at"
+        b"\x18\x04 \x01(\x0b2\x1a.google.protobuf.TimestampR\x07renewAtb\x06proto3",
+        'orbit/shared/connection.proto':
+        b"\x0a\x1dorbit/shared/connection.proto\x12\x0corbit.shared\x1a\x1borbit/shared/messages.proto2\xc7\x01\x0a"
+        b"\x11ConnectionService\x12H\x0a\x0aOpenStream\x12\x1a.orbit.shared.MessageProto\x1a\x1a.orbit.shared.MessageP"
+        b"roto(\x010\x01\x12h\x0a\x11GetConnectionInfo\x12(.orbit.shared.ConnectionInfoRequestProto\x1a).orbit.shared."
+        b"ConnectionInfoResponseProtob\x06proto3",
+        'orbit/shared/health.proto':
+        b"\x0a\x19orbit/shared/health.proto\x12\x0corbit.shared\".\x0a\x12HealthCheckRequest\x12\x18\x0a\x07service"
+        b"\x18\x01 \x01(\x09R\x07service\"\xaf\x01\x0a\x13HealthCheckResponse\x12G\x0a\x06status\x18\x01 \x01(\x0e2/.o"
+        b"rbit.shared.HealthCheckResponse.ServingStatusR\x06status\"O\x0a\x0dServingStatus\x12\x0b\x0a\x07UNKNOWN\x10"
+        b"\x00\x12\x0b\x0a\x07SERVING\x10\x01\x12\x0f\x0a\x0bNOT_SERVING\x10\x02\x12\x13\x0a\x0fSERVICE_UNKNOWN\x10"
+        b"\x032\xad\x01\x0a\x0dHealthService\x12L\x0a\x05Check\x12 .orbit.shared.HealthCheckRequest\x1a!.orbit.shared."
+        b"HealthCheckResponse\x12N\x0a\x05Watch\x12 .orbit.shared.HealthCheckRequest\x1a!.orbit.shared.HealthCheckResp"
+        b"onse0\x01b\x06proto3",
+        'orbit/shared/membership.proto':
+        b"\x0a\x1dorbit/shared/membership.proto\x12\x0corbit.shared\"J\x0a\x0aProofProto\x12\x14\x0a\x05nonce\x18\x01 "
+        b"\x01(\x0cR\x05nonce\x12\x12\x0a\x04node\x18\x02 \x01(\x09R\x04node\x12\x12\x0a\x04code\x18\x03 \x01(\x0cR"
+        b"\x04code2T\x0a\x11MembershipService\x12?\x0a\x05Prove\x12\x18.orbit.shared.ProofProto\x1a\x18.orbit.shared.P"
+        b"roofProto(\x010\x01b\x06proto3",
+        'orbit/shared/messages.proto':
+        b"\x0a\x1borbit/shared/messages.proto\x12\x0corbit.shared\x1a\x1eorbit/shared/addressable.proto\x1a\x17orbit/s"
+        b"hared/node.proto\"\xde\x02\x0a\x0cMessageProto\x12\x1d\x0a\x0amessage_id\x18\x01 \x01(\x03R\x09messageId\x12"
+        b"1\x0a\x06source\x18\x02 \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06source\x128\x0a\x06target\x18\x03 \x01("
+        b"\x0b2 .orbit.shared.MessageTargetProtoR\x06target\x12;\x0a\x07content\x18\x04 \x01(\x0b2!.orbit.shared.Messa"
+        b"geContentProtoR\x07content\x12\x1a\x0a\x08attempts\x18\x05 \x01(\x03R\x08attempts\x12\x1d\x0a\x0atimeout_ms"
+        b"\x18d \x01(\x03R\x09timeoutMs\x12\x14\x0a\x05lease\x18e \x01(\x03R\x05lease\x12\x1c\x0a\x09withdrawn\x18f "
+        b"\x01(\x08R\x09withdrawn\x12\x16\x0a\x06client\x18g \x01(\x09R\x06client\"\xd9\x02\x0a\x12MessageTargetProto"
+        b"\x12Q\x0a\x0eunicast_target\x18\x01 \x01(\x0b2(.orbit.shared.MessageTargetProto.UnicastH\x00R\x0dunicastTarg"
+        b"et\x12d\x0a\x15routed_unicast_target\x18\x02 \x01(\x0b2..orbit.shared.MessageTargetProto.RoutedUnicastH\x00R"
+        b"\x13routedUnicastTarget\x1a<\x0a\x07Unicast\x121\x0a\x06target\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdPro"
+        b"toR\x06target\x1aB\x0a\x0dRoutedUnicast\x121\x0a\x06target\x18\x01 \x03(\x0b2\x19.orbit.shared.NodeIdProtoR"
+        b"\x06targetB\x08\x0a\x06target\"\x8e\x04\x0a\x13MessageContentProto\x120\x0a\x05error\x18\x01 \x01(\x0b2\x18."
+        b"orbit.shared.ErrorProtoH\x00R\x05error\x12M\x0a\x0cinfo_request\x18\x02 \x01(\x0b2(.orbit.shared.ConnectionI"
+        b"nfoRequestProtoH\x00R\x0binfoRequest\x12P\x0a\x0dinfo_response\x18\x03 \x01(\x0b2).orbit.shared.ConnectionIn"
+        b"foResponseProtoH\x00R\x0cinfoResponse\x12U\x0a\x12invocation_request\x18\x04 \x01(\x0b2$.orbit.shared.Invoca"
+        b"tionRequestProtoH\x00R\x11invocationRequest\x12X\x0a\x13invocation_response\x18\x05 \x01(\x0b2%.orbit.shared"
+        b".InvocationResponseProtoH\x00R\x12invocationResponse\x12h\x0a\x19invocation_response_error\x18\x06 \x01(\x0b"
+        b"2*.orbit.shared.InvocationResponseErrorProtoH\x00R\x17invocationResponseErrorB\x09\x0a\x07content\"\xae\x01"
+        b"\x0a\x1aConnectionInfoRequestProto\x121\x0a\x06source\x18d \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06sourc"
+        b"e\x12G\x0a\x0aactivating\x18e \x03(\x0b2'.orbit.shared.AddressableReferenceProtoR\x0aactivating\x12\x14\x0a"
+        b"\x05waits\x18f \x01(\x08R\x05waits\"\xf1\x01\x0a\x1bConnectionInfoResponseProto\x122\x0a\x07node_id\x18\x01 "
+        b"\x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06nodeId\x125\x0a\x06status\x18d \x01(\x0e2\x1d.orbit.shared.NodeS"
+        b"tatusProtoR\x06status\x12\x16\x0a\x06hosted\x18e \x03(\x0dR\x06hosted\x12\x1b\x0a\x09stands_in\x18f \x01("
+        b"\x08R\x08standsIn\x122\x0a\x05waits\x18g \x03(\x0b2\x1c.orbit.shared.ActorWaitProtoR\x05waits\"\xbc\x01\x0a"
+        b"\x0eActorWaitProto\x12?\x0a\x06caller\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06caller"
+        b"\x12?\x0a\x06callee\x18\x02 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06callee\x12\x16\x0a\x06que"
+        b"ued\x18\x03 \x01(\x08R\x06queued\x12\x10\x0a\x03age\x18\x04 \x01(\x01R\x03age\"\xef\x03\x0a\x16InvocationReq"
+        b"uestProto\x12E\x0a\x09reference\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x09reference\x12"
+        b"\x16\x0a\x06method\x18\x02 \x01(\x09R\x06method\x12\x1c\x0a\x09arguments\x18\x03 \x01(\x09R\x09arguments\x12"
+        b";\x0a\x06reason\x18\x04 \x01(\x0e2#.orbit.shared.InvocationReasonProtoR\x06reason\x12A\x0a\x07callers\x18d "
+        b"\x03(\x0b2'.orbit.shared.AddressableReferenceProtoR\x07callers\x125\x0a\x08declined\x18e \x03(\x0b2\x19.orbi"
+        b"t.shared.NodeIdProtoR\x08declined\x12K\x0a\x07context\x18f \x03(\x0b21.orbit.shared.InvocationRequestProto.C"
+        b"ontextEntryR\x07context\x12\x18\x0a\x07durable\x18g \x01(\x09R\x07durable\x1a:\x0a\x0cContextEntry\x12\x10"
+        b"\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"/\x0a\x17I"
+        b"nvocationResponseProto\x12\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"v\x0a\x1cInvocationResponseErrorPro"
+        b"to\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08p"
+        b"latform\x12\x18\x0a\x07classes\x18d \x01(\x09R\x07classes\"F\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18"
+        b"\x01 \x01(\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status*5\x0a\x15InvocationReasonProt"
+        b"o\x12\x0e\x0a\x0aINVOCATION\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
+        'orbit/shared/node.proto':
+        b"\x0a\x17orbit/shared/node.proto\x12\x0corbit.shared\x1a\x1fgoogle/protobuf/timestamp.proto\"=\x0a\x0bNodeIdP"
+        b"roto\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x1c\x0a\x09namespace\x18\x02 \x01(\x09R\x09namespace\""
+        b"\x85\x02\x0a\x15NodeCapabilitiesProto\x12+\x0a\x11addressable_types\x18\x01 \x03(\x09R\x10addressableTypes"
+        b"\x12.\x0a\x10max_addressables\x18\x02 \x01(\x0dH\x00R\x0fmaxAddressables\x88\x01\x01\x12A\x0a\x04tags\x18"
+        b"\x03 \x03(\x0b2-.orbit.shared.NodeCapabilitiesProto.TagsEntryR\x04tags\x1a7\x0a\x09TagsEntry\x12\x10\x0a\x03"
+        b"key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01B\x13\x0a\x11_max_ad"
+        b"dressables\"\xa3\x02\x0a\x0dNodeInfoProto\x12)\x0a\x02id\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdProtoR"
+        b"\x02id\x12\x10\x0a\x03url\x18\x02 \x01(\x09R\x03url\x12\x12\x0a\x04port\x18\x03 \x01(\x0dR\x04port\x12G\x0a"
+        b"\x0ccapabilities\x18\x04 \x01(\x0b2#.orbit.shared.NodeCapabilitiesProtoR\x0ccapabilities\x125\x0a\x06status"
+        b"\x18\x05 \x01(\x0e2\x1d.orbit.shared.NodeStatusProtoR\x06status\x127\x0a\x05lease\x18\x06 \x01(\x0b2\x1c.orb"
+        b"it.shared.NodeLeaseProtoH\x00R\x05lease\x88\x01\x01B\x08\x0a\x06_lease\"\xf8\x01\x0a\x0eNodeLeaseProto\x122"
+        b"\x0a\x07node_id\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06nodeId\x129\x0a\x0aexpires_at\x18\x02 "
+        b"\x01(\x0b2\x1a.google.protobuf.TimestampR\x09expiresAt\x125\x0a\x08renew_at\x18\x03 \x01(\x0b2\x1a.google.pr"
+        b"otobuf.TimestampR\x07renewAt\x12,\x0a\x0fchallenge_token\x18\x04 \x01(\x09H\x00R\x0echallengeToken\x88\x01"
+        b"\x01B\x12\x0a\x10_challenge_token*8\x0a\x0fNodeStatusProto\x12\x0a\x0a\x06ACTIVE\x10\x00\x12\x0c\x0a\x08DRAI"
+        b"NING\x10\x01\x12\x0b\x0a\x07STOPPED\x10\x02b\x06proto3",
+    },
+)

@@ -26,3 +26,15 @@ class Position(_pb.Message, name="chat.Position", pool=default_message_pool):
 @_pb.dataclass
 class Post(_pb.Message, name="chat.Post", pool=default_message_pool):
     text: "str" = _pb.declare(1, "string")
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'chat.proto':
+        b"\x0a\x0achat.proto\x12\x04chat\"\x1a\x0a\x04Post\x12\x12\x0a\x04text\x18\x01 \x01(\x09R\x04text\"2\x0a\x04Li"
+        b"ne\x12\x16\x0a\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\x0a\x04text\x18\x02 \x01(\x09R\x04text\" \x0a"
+        b"\x08Position\x12\x14\x0a\x05after\x18\x01 \x01(\x04R\x05after2P\x0a\x04Chat\x12\x1d\x0a\x03Say\x12\x0a.chat."
+        b"Post\x1a\x0a.chat.Line\x12)\x0a\x09Subscribe\x12\x0e.chat.Position\x1a\x0a.chat.Line0\x01b\x06proto3",
+    },
+)

@@ -17,3 +17,16 @@ class Hello(_pb.Message, name="greeter.Hello", pool=default_message_pool):
 @_pb.dataclass
 class Reply(_pb.Message, name="greeter.Reply", pool=default_message_pool):
     text: "str" = _pb.declare(1, "string")
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'greeter.proto':
+        b"\x0a\x0dgreeter.proto\x12\x07greeter\"\x1b\x0a\x05Hello\x12\x12\x0a\x04name\x18\x01 \x01(\x09R\x04name\"\x1b"
+        b"\x0a\x05Reply\x12\x12\x0a\x04text\x18\x01 \x01(\x09R\x04text2\xb4\x01\x0a\x07Greeter\x12%\x0a\x03Say\x12\x0e"
+        b".greeter.Hello\x1a\x0e.greeter.Reply\x12*\x0a\x06Repeat\x12\x0e.greeter.Hello\x1a\x0e.greeter.Reply0\x01\x12"
+        b"*\x0a\x06Gather\x12\x0e.greeter.Hello\x1a\x0e.greeter.Reply(\x01\x12*\x0a\x04Chat\x12\x0e.greeter.Hello\x1a"
+        b"\x0e.greeter.Reply(\x010\x01b\x06proto3",
+    },
+)

@@ -163,3 +163,33 @@ class ServiceResponse(_pb.Message, name="grpc.reflection.v1.ServiceResponse", po
 
     name: "str" = _pb.declare(1, "string")
     """Its full name, with the package."""
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'grpc/reflection/v1/reflection.proto':
+        b"\x0a#grpc/reflection/v1/reflection.proto\x12\x12grpc.reflection.v1\"\xf3\x02\x0a\x17ServerReflectionRequest"
+        b"\x12\x12\x0a\x04host\x18\x01 \x01(\x09R\x04host\x12*\x0a\x10file_by_filename\x18\x03 \x01(\x09H\x00R\x0efile"
+        b"ByFilename\x126\x0a\x16file_containing_symbol\x18\x04 \x01(\x09H\x00R\x14fileContainingSymbol\x12b\x0a\x19fi"
+        b"le_containing_extension\x18\x05 \x01(\x0b2$.grpc.reflection.v1.ExtensionRequestH\x00R\x17fileContainingExten"
+        b"sion\x12B\x0a\x1dall_extension_numbers_of_type\x18\x06 \x01(\x09H\x00R\x19allExtensionNumbersOfType\x12%\x0a"
+        b"\x0dlist_services\x18\x07 \x01(\x09H\x00R\x0clistServicesB\x11\x0a\x0fmessage_request\"f\x0a\x10ExtensionReq"
+        b"uest\x12'\x0a\x0fcontaining_type\x18\x01 \x01(\x09R\x0econtainingType\x12)\x0a\x10extension_number\x18\x02 "
+        b"\x01(\x05R\x0fextensionNumber\"\xae\x04\x0a\x18ServerReflectionResponse\x12\x1d\x0a\x0avalid_host\x18\x01 "
+        b"\x01(\x09R\x09validHost\x12V\x0a\x10original_request\x18\x02 \x01(\x0b2+.grpc.reflection.v1.ServerReflection"
+        b"RequestR\x0foriginalRequest\x12f\x0a\x18file_descriptor_response\x18\x04 \x01(\x0b2*.grpc.reflection.v1.File"
+        b"DescriptorResponseH\x00R\x16fileDescriptorResponse\x12r\x0a\x1eall_extension_numbers_response\x18\x05 \x01("
+        b"\x0b2+.grpc.reflection.v1.ExtensionNumberResponseH\x00R\x1ballExtensionNumbersResponse\x12_\x0a\x16list_serv"
+        b"ices_response\x18\x06 \x01(\x0b2'.grpc.reflection.v1.ListServiceResponseH\x00R\x14listServicesResponse\x12J"
+        b"\x0a\x0eerror_response\x18\x07 \x01(\x0b2!.grpc.reflection.v1.ErrorResponseH\x00R\x0derrorResponseB\x12\x0a"
+        b"\x10message_response\"L\x0a\x16FileDescriptorResponse\x122\x0a\x15file_descriptor_proto\x18\x01 \x03(\x0cR"
+        b"\x13fileDescriptorProto\"j\x0a\x17ExtensionNumberResponse\x12$\x0a\x0ebase_type_name\x18\x01 \x01(\x09R\x0cb"
+        b"aseTypeName\x12)\x0a\x10extension_number\x18\x02 \x03(\x05R\x0fextensionNumber\"T\x0a\x13ListServiceResponse"
+        b"\x12=\x0a\x07service\x18\x01 \x03(\x0b2#.grpc.reflection.v1.ServiceResponseR\x07service\"%\x0a\x0fServiceRes"
+        b"ponse\x12\x12\x0a\x04name\x18\x01 \x01(\x09R\x04name\"S\x0a\x0dErrorResponse\x12\x1d\x0a\x0aerror_code\x18"
+        b"\x01 \x01(\x05R\x09errorCode\x12#\x0a\x0derror_message\x18\x02 \x01(\x09R\x0cerrorMessage2\x89\x01\x0a\x10Se"
+        b"rverReflection\x12u\x0a\x14ServerReflectionInfo\x12+.grpc.reflection.v1.ServerReflectionRequest\x1a,.grpc.re"
+        b"flection.v1.ServerReflectionResponse(\x010\x01b\x06proto3",
+    },
+)

@@ -165,3 +165,34 @@ class ServiceResponse(_pb.Message, name="grpc.reflection.v1alpha.ServiceResponse
 
     name: "str" = _pb.declare(1, "string")
     """Its full name, with the package."""
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'grpc/reflection/v1alpha/reflection.proto':
+        b"\x0a(grpc/reflection/v1alpha/reflection.proto\x12\x17grpc.reflection.v1alpha\"\xf8\x02\x0a\x17ServerReflecti"
+        b"onRequest\x12\x12\x0a\x04host\x18\x01 \x01(\x09R\x04host\x12*\x0a\x10file_by_filename\x18\x03 \x01(\x09H\x00"
+        b"R\x0efileByFilename\x126\x0a\x16file_containing_symbol\x18\x04 \x01(\x09H\x00R\x14fileContainingSymbol\x12g"
+        b"\x0a\x19file_containing_extension\x18\x05 \x01(\x0b2).grpc.reflection.v1alpha.ExtensionRequestH\x00R\x17file"
+        b"ContainingExtension\x12B\x0a\x1dall_extension_numbers_of_type\x18\x06 \x01(\x09H\x00R\x19allExtensionNumbers"
+        b"OfType\x12%\x0a\x0dlist_services\x18\x07 \x01(\x09H\x00R\x0clistServicesB\x11\x0a\x0fmessage_request\"f\x0a"
+        b"\x10ExtensionRequest\x12'\x0a\x0fcontaining_type\x18\x01 \x01(\x09R\x0econtainingType\x12)\x0a\x10extension_"
+        b"number\x18\x02 \x01(\x05R\x0fextensionNumber\"\xc7\x04\x0a\x18ServerReflectionResponse\x12\x1d\x0a\x0avalid_"
+        b"host\x18\x01 \x01(\x09R\x09validHost\x12[\x0a\x10original_request\x18\x02 \x01(\x0b20.grpc.reflection.v1alph"
+        b"a.ServerReflectionRequestR\x0foriginalRequest\x12k\x0a\x18file_descriptor_response\x18\x04 \x01(\x0b2/.grpc."
+        b"reflection.v1alpha.FileDescriptorResponseH\x00R\x16fileDescriptorResponse\x12w\x0a\x1eall_extension_numbers_"
+        b"response\x18\x05 \x01(\x0b20.grpc.reflection.v1alpha.ExtensionNumberResponseH\x00R\x1ballExtensionNumbersRes"
+        b"ponse\x12d\x0a\x16list_services_response\x18\x06 \x01(\x0b2,.grpc.reflection.v1alpha.ListServiceResponseH"
+        b"\x00R\x14listServicesResponse\x12O\x0a\x0eerror_response\x18\x07 \x01(\x0b2&.grpc.reflection.v1alpha.ErrorRe"
+        b"sponseH\x00R\x0derrorResponseB\x12\x0a\x10message_response\"L\x0a\x16FileDescriptorResponse\x122\x0a\x15file"
+        b"_descriptor_proto\x18\x01 \x03(\x0cR\x13fileDescriptorProto\"j\x0a\x17ExtensionNumberResponse\x12$\x0a\x0eba"
+        b"se_type_name\x18\x01 \x01(\x09R\x0cbaseTypeName\x12)\x0a\x10extension_number\x18\x02 \x03(\x05R\x0fextension"
+        b"Number\"Y\x0a\x13ListServiceResponse\x12B\x0a\x07service\x18\x01 \x03(\x0b2(.grpc.reflection.v1alpha.Service"
+        b"ResponseR\x07service\"%\x0a\x0fServiceResponse\x12\x12\x0a\x04name\x18\x01 \x01(\x09R\x04name\"S\x0a\x0dErro"
+        b"rResponse\x12\x1d\x0a\x0aerror_code\x18\x01 \x01(\x05R\x09errorCode\x12#\x0a\x0derror_message\x18\x02 \x01("
+        b"\x09R\x0cerrorMessage2\x93\x01\x0a\x10ServerReflection\x12\x7f\x0a\x14ServerReflectionInfo\x120.grpc.reflect"
+        b"ion.v1alpha.ServerReflectionRequest\x1a1.grpc.reflection.v1alpha.ServerReflectionResponse(\x010\x01b\x06prot"
+        b"o3",
+    },
+)

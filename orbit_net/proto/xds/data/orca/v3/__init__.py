@@ -46,3 +46,23 @@ class OrcaLoadReport(_pb.Message, name="xds.data.orca.v3.OrcaLoadReport", pool=d
         super().__post_init__()
         if self.is_set("rps"):
             warnings.warn("OrcaLoadReport.rps is deprecated", DeprecationWarning)
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'xds/data/orca/v3/orca_load_report.proto':
+        b"\x0a'xds/data/orca/v3/orca_load_report.proto\x12\x10xds.data.orca.v3\"\xaf\x05\x0a\x0eOrcaLoadReport\x12'"
+        b"\x0a\x0fcpu_utilization\x18\x01 \x01(\x01R\x0ecpuUtilization\x12'\x0a\x0fmem_utilization\x18\x02 \x01(\x01R"
+        b"\x0ememUtilization\x12\x14\x0a\x03rps\x18\x03 \x01(\x04B\x02\x18\x01R\x03rps\x12T\x0a\x0crequest_cost\x18"
+        b"\x04 \x03(\x0b21.xds.data.orca.v3.OrcaLoadReport.RequestCostEntryR\x0brequestCost\x12S\x0a\x0butilization"
+        b"\x18\x05 \x03(\x0b21.xds.data.orca.v3.OrcaLoadReport.UtilizationEntryR\x0butilization\x12%\x0a\x0erps_fracti"
+        b"onal\x18\x06 \x01(\x01R\x0drpsFractional\x12\x10\x0a\x03eps\x18\x07 \x01(\x01R\x03eps\x12W\x0a\x0dnamed_metr"
+        b"ics\x18\x08 \x03(\x0b22.xds.data.orca.v3.OrcaLoadReport.NamedMetricsEntryR\x0cnamedMetrics\x127\x0a\x17appli"
+        b"cation_utilization\x18\x09 \x01(\x01R\x16applicationUtilization\x1a>\x0a\x10RequestCostEntry\x12\x10\x0a\x03"
+        b"key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\x1a>\x0a\x10Utiliza"
+        b"tionEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x01R\x05value:\x02"
+        b"8\x01\x1a?\x0a\x11NamedMetricsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18"
+        b"\x02 \x01(\x01R\x05value:\x028\x01b\x06proto3",
+    },
+)

@@ -25,3 +25,31 @@ class OrcaLoadReportRequest(_pb.Message, name="xds.service.orca.v3.OrcaLoadRepor
 
 
 from .....google import protobuf as google_protobuf
+
+
+_pb.register_files(
+    default_message_pool,
+    {
+        'xds/service/orca/v3/orca.proto':
+        b"\x0a\x1exds/service/orca/v3/orca.proto\x12\x13xds.service.orca.v3\x1a\x1egoogle/protobuf/duration.proto\x1a'"
+        b"xds/data/orca/v3/orca_load_report.proto\"\x89\x01\x0a\x15OrcaLoadReportRequest\x12B\x0a\x0freport_interval"
+        b"\x18\x01 \x01(\x0b2\x19.google.protobuf.DurationR\x0ereportInterval\x12,\x0a\x12request_cost_names\x18\x02 "
+        b"\x03(\x09R\x10requestCostNames2u\x0a\x0eOpenRcaService\x12c\x0a\x11StreamCoreMetrics\x12*.xds.service.orca.v"
+        b"3.OrcaLoadReportRequest\x1a .xds.data.orca.v3.OrcaLoadReport0\x01b\x06proto3",
+    },
+    {
+        'xds/data/orca/v3/orca_load_report.proto':
+        b"\x0a'xds/data/orca/v3/orca_load_report.proto\x12\x10xds.data.orca.v3\"\xaf\x05\x0a\x0eOrcaLoadReport\x12'"
+        b"\x0a\x0fcpu_utilization\x18\x01 \x01(\x01R\x0ecpuUtilization\x12'\x0a\x0fmem_utilization\x18\x02 \x01(\x01R"
+        b"\x0ememUtilization\x12\x14\x0a\x03rps\x18\x03 \x01(\x04B\x02\x18\x01R\x03rps\x12T\x0a\x0crequest_cost\x18"
+        b"\x04 \x03(\x0b21.xds.data.orca.v3.OrcaLoadReport.RequestCostEntryR\x0brequestCost\x12S\x0a\x0butilization"
+        b"\x18\x05 \x03(\x0b21.xds.data.orca.v3.OrcaLoadReport.UtilizationEntryR\x0butilization\x12%\x0a\x0erps_fracti"
+        b"onal\x18\x06 \x01(\x01R\x0drpsFractional\x12\x10\x0a\x03eps\x18\x07 \x01(\x01R\x03eps\x12W\x0a\x0dnamed_metr"
+        b"ics\x18\x08 \x03(\x0b22.xds.data.orca.v3.OrcaLoadReport.NamedMetricsEntryR\x0cnamedMetrics\x127\x0a\x17appli"
+        b"cation_utilization\x18\x09 \x01(\x01R\x16applicationUtilization\x1a>\x0a\x10RequestCostEntry\x12\x10\x0a\x03"
+        b"key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\x1a>\x0a\x10Utiliza"
+        b"tionEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x01R\x05value:\x02"
+        b"8\x01\x1a?\x0a\x11NamedMetricsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18"
+        b"\x02 \x01(\x01R\x05value:\x028\x01b\x06proto3",
+    },
+)
