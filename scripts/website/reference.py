@@ -15,7 +15,7 @@ from .sections import sections
 GROUPS = {
     "Calls": (
         *("client", "server", "sync", "errors", "status", "details", "interceptor", "interceptors", "codec"),
-        *("message", "health", "reflection", "channelz", "orca", "load", "frameworks", "testing"),
+        *("message", "protobuf", "health", "reflection", "channelz", "orca", "load", "frameworks", "testing"),
     ),
     "Clusters": ("node", "model", "directory", "actors", "messaging", "transactions", "raft", "keyspace", "security"),
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),

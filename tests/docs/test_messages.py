@@ -1,4 +1,4 @@
-"""The examples of the page on messages."""
+"""The examples of the pages on messages and on google.protobuf."""
 
 import re
 from pathlib import Path
@@ -8,14 +8,15 @@ import pytest
 from orbit_net.cli import main
 from support.programs import output_of
 
-PAGE = Path(__file__).parents[2] / "docs" / "grpc" / "messages.md"
+PAGES = Path(__file__).parents[2] / "docs" / "grpc"
 
 
 @pytest.mark.slow
 @pytest.mark.once
-def test_message_examples_print_what_the_page_shows(tmp_path, monkeypatch):
+@pytest.mark.parametrize("page", ["messages.md", "protobuf.md"])
+def test_message_examples_print_what_the_page_shows(page, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    proto, *sessions = re.findall(r"^```\w+\n(.*?)^```", PAGE.read_text("utf-8"), re.DOTALL | re.MULTILINE)
+    proto, *sessions = re.findall(r"^```\w+\n(.*?)^```", (PAGES / page).read_text("utf-8"), re.DOTALL | re.MULTILINE)
     Path("shop.proto").write_text(proto, "utf-8")
     Path("examples.txt").write_text("\n".join(sessions), "utf-8")
     assert main(["gen", "--out", "generated", "shop.proto"]) == 0

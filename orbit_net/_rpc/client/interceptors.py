@@ -61,6 +61,11 @@ class OutgoingCall:
         return self._stream.method
 
     @property
+    def _request_type(self) -> Any:
+        """The class of the requests, through which ``descriptor_of`` finds the method."""
+        return self._stream._request_type  # noqa: SLF001
+
+    @property
     def authority(self) -> str:
         """The ``:authority`` of the request: the server's name, usually with its port."""
         return self._stream.authority

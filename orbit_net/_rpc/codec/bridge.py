@@ -1,0 +1,135 @@
+"""The bridge between generated messages and google.protobuf. Public as :mod:`orbit_net.protobuf`."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeVar, cast
+
+from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.codec.fields import fields_of
+from orbit_net._rpc.codec.google_pools import find_descriptor, google
+
+_Message = TypeVar("_Message")
+
+_CODEC: Final = MessageCodec()
+_FIRST_CUSTOM_OPTION: Final = 1000
+
+
+def descriptor_of(subject: object, /) -> Any:
+    """Return google.protobuf's ``Descriptor`` of a message or its class, or the ``MethodDescriptor`` of a call.
+
+    A call is the argument of an interceptor, or the result of :func:`~orbit_net.server.current_call`. Raises
+    :class:`LookupError` if there is no descriptor, as in code from a release without this module.
+    """
+    given: Any = subject
+    if hasattr(given, "_request_type"):
+        return find_descriptor(given._request_type, given.method[1:].replace("/", "."), method=True)  # noqa: SLF001
+    cls: Any = given if isinstance(given, type) else type(given)
+    name = _name(cls)
+    return find_descriptor(cls, name) if hasattr(cls, "__proto_name__") else cls.DESCRIPTOR
+
+
+def options_of(subject: object, /) -> dict[str, Any]:
+    """Return the custom options that are set on a message, on the method of a call, or on any descriptor.
+
+    Keys are full names, such as ``"shop.role"``. Values are google.protobuf's, so an enum is a number. Raises
+    :class:`LookupError` if the descriptor, or the file that declares one of the options, is unavailable.
+    """
+    described: Any = subject if hasattr(subject, "GetOptions") else descriptor_of(subject)
+    owner = described
+    # Not every kind of descriptor has its file.
+    for link in ("containing_service", "containing_type", "type", "file"):
+        if hasattr(outer := getattr(owner, link, None), "GetOptions"):
+            owner = outer
+    options = described.GetOptions()
+    if not (data := options.SerializeToString()):
+        return {}
+    try:
+        kind = owner.pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
+    except KeyError:  # a pool without descriptor.proto declares no options
+        kind = options.DESCRIPTOR
+    # GetOptions() knows only the extensions in the default pool.
+    for extension in kind.file.pool.FindAllExtensions(kind):
+        if extension.message_type is not None:
+            class_of(extension.message_type)  # pure-Python protobuf needs the class before it parses
+    options = class_of(kind).FromString(data)
+    for field in google("unknown_fields").UnknownFieldSet(options):
+        if field.field_number >= _FIRST_CUSTOM_OPTION:
+            raise LookupError(f"cannot read option {field.field_number} of {described.name}: its file is not loaded")
+    return {field.full_name: value for field, value in options.ListFields() if field.is_extension}
+
+
+def to_google(message: object, cls: type[Any] | None = None, /) -> Any:
+    """Return a copy of ``message`` as a message of google.protobuf, with its unknown fields.
+
+    ``cls`` is the class from a ``_pb2`` module; by default one is built from :func:`descriptor_of`. Raises
+    :class:`TypeError` if it is another protobuf type, and :class:`~orbit_net.errors.CodecError` for an invalid value.
+    """
+    return _convert(message, cls or class_of(descriptor_of(message)))
+
+
+def from_google(message: object, cls: type[_Message], /) -> _Message:
+    """Return a copy of a google.protobuf message as the generated class ``cls``, with its unknown fields.
+
+    Raises :class:`TypeError` if that is another protobuf type, and :class:`~orbit_net.errors.CodecError` if a required
+    field is missing.
+    """
+    return _convert(message, cls)
+
+
+def apply_mask(
+    mask: object,
+    source: _Message,
+    destination: _Message,
+    *,
+    replace_message_field: bool = False,
+    replace_repeated_field: bool = False,
+) -> None:
+    """Copy the fields that a mask names into ``destination``, with google.protobuf's ``FieldMask.MergeMessage``.
+
+    Args:
+        mask: A ``FieldMask``, whose paths have the names in the proto. One without paths changes nothing.
+        source: The message with the new values.
+        destination: The message to change. It shares no object with ``source``, and is unchanged after an error.
+        replace_message_field: Replace a message that a path ends at, instead of merging into it.
+        replace_repeated_field: Replace a list or map, instead of adding to it.
+
+    Raises:
+        ValueError: ``mask`` or ``source`` is None, as in a request without it, or a path names no field.
+        TypeError: ``mask`` is no ``FieldMask``, or the messages are of different protobuf types.
+    """
+    if mask is None or source is None:
+        raise ValueError(f"the {'field mask' if mask is None else 'message with the new values'} is missing")
+    field_mask = google("field_mask_pb2").FieldMask
+    paths = list(dict.fromkeys(_convert(mask, field_mask).paths))
+    target: Any = destination
+    merged = target if hasattr(target, "DESCRIPTOR") else to_google(target)
+    for path in paths:
+        # The C extension reads a name only up to a null character.
+        if "\0" in path or not field_mask(paths=[path]).IsValidForDescriptor(merged.DESCRIPTOR):
+            raise ValueError(f"the field mask path {path!r:.80} names no field of {merged.DESCRIPTOR.full_name}")
+    values = _convert(source, type(merged))
+    field_mask(paths=paths).MergeMessage(values, merged, replace_message_field, replace_repeated_field)
+    if merged is not target:
+        result, named = _convert(merged, type(target)), {path.partition(".")[0] for path in paths}
+        for field in fields_of(type(target)):
+            if field.proto_name in named:
+                setattr(target, field.name, getattr(result, field.name))
+
+
+def class_of(descriptor: Any) -> Any:
+    """Return google.protobuf's class for the descriptor of a message."""
+    return google("message_factory").GetMessageClass(descriptor)
+
+
+def _name(cls: Any) -> str:
+    name = getattr(cls, "__proto_name__", None) or getattr(getattr(cls, "DESCRIPTOR", None), "full_name", None)
+    if not (name and isinstance(cls, type) and hasattr(cls, "FromString")):
+        what = cls.__name__ if isinstance(cls, type) else f"an instance of {type(cls).__name__}"
+        raise TypeError(f"{what} is not a message class of orbit-net gen or of google.protobuf")
+    return str(name)
+
+
+def _convert(message: object, cls: type[_Message]) -> _Message:
+    if (given := _name(type(message))) != _name(cls):
+        raise TypeError(f"expected a {_name(cls)}, not a {given}")
+    return cast("_Message", _CODEC.decode(_CODEC.encode(message, type(message)), cls))

@@ -1,0 +1,8 @@
+"""Descriptors, custom options, field masks, and conversion to and from google.protobuf (docs/grpc/protobuf.md).
+
+These functions need the package ``protobuf``, compiled or pure. They take generated and google.protobuf messages alike.
+"""
+
+from orbit_net._rpc.codec.bridge import apply_mask, descriptor_of, from_google, options_of, to_google
+
+__all__ = ["apply_mask", "descriptor_of", "from_google", "options_of", "to_google"]
