@@ -100,7 +100,7 @@ test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-progr
 	$(MAKE) costs connect-conformance wallets demo
 	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
 
-slow: .venv/installed .venv-full/group-integrations node-tools go-programs ## run the slow tier, without interop and stress tests
+slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the slow tier, without interop and stress tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=slow --list-quick=.venv-full/quick-cases \
 		--ignore=tests/interop -m 'not stress' $(call pick,--one-loop='$(LONGEST)')
 	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
@@ -241,6 +241,11 @@ lock: .venv/ready ## update the pinned versions
 
 .venv-full/group-%: .venv-full/installed
 	$(PIP) --python .venv-full install -q $(PINS) --group $*
+	touch $@
+
+.tools/datadog/installed: .venv/ready tests/constraints.txt
+	rm -rf $(@D)
+	$(PIP) install -q --no-compile $(PINS) --target $(@D) --group datadog
 	touch $@
 
 dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-GROUPS = ("dev", "integrations", "bench", "docs", "release", "sdks")
+GROUPS = ("dev", "integrations", "bench", "datadog", "docs", "release", "sdks")
 HEAD = "# The versions in .venv, for CPython 3.11, 3.12 and 3.13 alike; each has a pure wheel (`make lock`).\n"
 MARKERS = {
     "grpcio-observability": "; sys_platform == 'linux'",

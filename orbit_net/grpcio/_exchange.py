@@ -41,6 +41,8 @@ _BATCH: Final = 64
 class Payload:
     """A serialized message with the interface of a protobuf class, so that a native channel's codec passes it on."""
 
+    _is_grpcio = True  # see CallRecord.is_grpcio
+
     __slots__ = ("data",)
 
     def __init__(self, data: bytes) -> None:

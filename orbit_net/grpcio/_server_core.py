@@ -158,6 +158,7 @@ class BaseServer:
         named = options_of(options)
         self._reuse_port = reuses_port(named)
         self._servicers = servicers
+        servicers._is_grpcio = True
         settings = settings_of(named, compression)
         self._native = _Native(settings=settings, executor=servicers._executor, router=servicers.route)
         self._listed: set[str] = set()

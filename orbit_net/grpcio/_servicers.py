@@ -38,6 +38,9 @@ NOT_FOUND: Final = "Method not found!"
 class BaseServicers:
     """The handler table, the concurrency limit and the native service interface of both kinds of servicers."""
 
+    _is_grpcio = False
+    """Whether they belong to a ``grpc.server()`` rather than a native one; see ``CallRecord.is_grpcio``."""
+
     def __init__(
         self, executor: Executor | None, interceptors: Iterable[Any] | None, maximum_concurrent_rpcs: int | None
     ) -> None:

@@ -64,9 +64,14 @@ class TraceFields:
     """Reads and writes the header fields of ``propagator``."""
 
     def __init__(self, propagator: TextMapPropagator) -> None:
-        self._propagator = propagator
-        self._names = frozenset(name.lower().encode() for name in propagator.fields)
-        self._is_w3c = b"traceparent" in self._names <= _TRACE | {b"baggage"}
+        self.use(propagator)
+
+    def use(self, propagator: TextMapPropagator) -> None:
+        """Switch to ``propagator``, unless it is in use."""
+        if propagator is not getattr(self, "_propagator", None):
+            self._names = frozenset(name.lower().encode() for name in propagator.fields)
+            self._is_w3c = b"traceparent" in self._names <= _TRACE | {b"baggage"}
+            self._propagator = propagator
 
     def read(self, fields: Fields) -> Context:
         """Return the trace context of a request; an :class:`Untraced` one if it is not sampled."""

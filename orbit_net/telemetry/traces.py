@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Self
 
-from opentelemetry.context import attach, get_current
+from opentelemetry.context import attach, get_current, get_value
 from opentelemetry.propagate import get_global_textmap
 from opentelemetry.trace import SpanKind, StatusCode, get_tracer, set_span_in_context
 
 import orbit_net
+from orbit_net._base.fork import fork_safe_lock
 from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.public import set_module
@@ -92,6 +93,8 @@ class _Traced(CallObserver):
             _add_message(span, "Inbound message", attempt.received, "message-size", size)
 
     def ended(self, call: CallRecord) -> None:
+        if self in self._traces.open_calls:
+            self._span.set_attribute("rpc.grpc.status_code", call.status.value)
         if call.last is not None:
             self.attempt_ended(call.last)
         if self in self._traces.open_calls:
@@ -116,7 +119,8 @@ class Traces:
     An actor invocation has ``Invoke.Type.method`` at the caller and the child ``Run.…`` at the actor. Transactions and
     Raft proposals have the spans ``Transaction`` and ``Propose``.
 
-    An unsampled trace creates no spans, and the sampling decision is propagated.
+    An unsampled trace creates no spans, and the sampling decision is propagated. While it is open, it replaces the
+    tracing of ``opentelemetry-instrument`` and of a node's ``telemetry.traces``.
 
     Example::
 
@@ -135,19 +139,27 @@ class Traces:
 
     def open(self) -> Self:
         """Start tracing new calls. Has no effect if already open."""
+        automatic.update(self, explicit=True, is_open=True)
+        self._subscribe()
+        return self
+
+    def _subscribe(self) -> None:
         if not self._observations:
             self._observations = [
                 observe_calls(self._begin),
                 *(observation for other in self._others for observation in other.observe()),
             ]
-        return self
 
-    def close(self) -> None:
-        """Stop tracing, and end the spans of calls in flight."""
+    def _unsubscribe(self) -> None:
         while self._observations:
             self._observations.pop().close()
         for other in self._others:
             other.close()
+
+    def close(self) -> None:
+        """Stop tracing, and end the spans of calls in flight."""
+        self._unsubscribe()
+        automatic.update(self, explicit=True, is_open=False)
         while self.open_calls:
             self.open_calls.pop().give_up()
 
@@ -184,13 +196,55 @@ class Traces:
 
     def _start(self, prefix: str, call: CallRecord, parent: Context, kind: SpanKind) -> tuple[Span, str]:
         name = call.method.removeprefix("/").replace("/", ".")
-        return self.tracer.start_span(f"{prefix}.{name}", parent, kind), name
+        service, _, method = call.method[1:].rpartition("/")
+        # Those of opentelemetry-instrumentation-grpc. They are set at the start, so that a sampler sees them.
+        attributes = {"rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
+        return self.tracer.start_span(f"{prefix}.{name}", parent, kind, attributes), name
 
     def _record(self, call: CallRecord, span: Span, context: Context, name: str) -> None:
         traced = _Traced(self, span, context, name, call.side)
         self.open_calls.add(traced)
         call.observers.append(traced)
         call.tells = True
+
+
+class _GlobalTraces(Traces):
+    """Traces native calls with OpenTelemetry's global provider and propagator."""
+
+    def _begin(self, call: CallRecord) -> None:
+        # The adapter's calls are left to grpcio's instrumentation. They include the OTLP exporter's own.
+        if call.is_grpcio or (call.side == "client" and get_value("suppress_instrumentation")):
+            return
+        self.fields.use(get_global_textmap())  # the program may set it after the instrumentor has started
+        super()._begin(call)
+
+
+class _Automatic:
+    """The tracing that instrumentors and nodes share, so that each call is traced once.
+
+    It runs while one of them is open, and no explicit :class:`Traces` is.
+    """
+
+    def __init__(self) -> None:
+        self._lock = fork_safe_lock()
+        self._explicit: set[object] = set()
+        self._implicit: set[object] = set()
+        self._traces: Traces | None = None
+
+    def update(self, owner: object, *, explicit: bool, is_open: bool) -> None:
+        """Record that ``owner`` has opened or closed. Calls in flight keep their spans."""
+        with self._lock:
+            owners = self._explicit if explicit else self._implicit
+            (owners.add if is_open else owners.discard)(owner)
+            if self._implicit and not self._explicit:
+                self._traces = self._traces or _GlobalTraces()
+                self._traces._subscribe()  # noqa: SLF001
+            elif self._traces is not None:
+                self._traces._unsubscribe()  # noqa: SLF001
+                self._traces = None
+
+
+automatic: Final = _Automatic()
 
 
 def _end(span: Span, status: Status, message: str | None) -> None:

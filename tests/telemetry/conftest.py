@@ -18,6 +18,7 @@ if find_spec("opentelemetry") is None or find_spec("opentelemetry.sdk") is None:
     collect_ignore_glob += [
         "test_random_failures.py",
         "test_cluster_traces.py",
+        "test_instrumentor.py",
         "test_json_log.py",
         "test_measurements.py",
         "test_multiprocess_traces.py",

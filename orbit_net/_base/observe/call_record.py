@@ -74,6 +74,10 @@ class CallRecord(Protocol):
         """The request's header fields, on a server."""
 
     @property
+    def is_grpcio(self) -> bool:
+        """Whether the call uses the grpcio adapter's channel or server, where grpcio's instrumentation sees it."""
+
+    @property
     def registered(self) -> bool:
         """Whether the method name is safe as a metric label; see :class:`~orbit_net.observe.CallStarted`."""
 

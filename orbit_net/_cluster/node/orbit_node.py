@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, NodeId, NodeInfo
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import ServerStream
+    from orbit_net.telemetry._instrumentor import Instrumentor
     from orbit_net.telemetry.prometheus import MetricsServer
     from orbit_net.transactions import Behaviour, TransactionNode
 
@@ -137,6 +138,7 @@ class OrbitNode(Openable):
         self.server = channelz.add(self._new_server(services, interceptors, channelz))
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
+        self._traces = _new_traces() if config.telemetry.traces else None
         self._tasks = TaskOwner("a node")
         self._store_host = StoreHost(parts, self._readiness)
         self._failure: OrbitError | None = None
@@ -264,6 +266,8 @@ class OrbitNode(Openable):
             self.metrics.open()
         else:
             await self._page.open()
+        if self._traces is not None:
+            self._traces.instrument()
         # The logs are recovered before any call is served. Actors open last, so that they close first.
         for feature in self._parts.features:
             await feature.open()
@@ -361,6 +365,8 @@ class OrbitNode(Openable):
             await close_in_turn(*closers)
         finally:
             self.metrics.close()
+            if self._traces is not None:
+                self._traces.uninstrument()
             self._links.close()
             if self._tasks.opened:
                 self._readiness.enter(Stage.GONE)  # ends run()
@@ -446,6 +452,15 @@ class OrbitNode(Openable):
 def service_names(services: Collection[Any]) -> list[str]:
     """Return the names of ``services``, as health checks use them. Raises the same errors as :class:`Server`."""
     return sorted({path.split("/")[1] for path in handlers_by_path(services)})
+
+
+def _new_traces() -> Instrumentor:
+    try:
+        from orbit_net.telemetry._instrumentor import Instrumentor, require_provider  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError as error:
+        raise ConfigurationError(f"telemetry.traces needs {error.name}: {install_command('otel')}") from None
+    require_provider()
+    return Instrumentor()
 
 
 def _new_page(address: str | None, metrics: Metrics) -> MetricsServer | None:

@@ -261,7 +261,7 @@ class WebSection(_Section):
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class TelemetrySettings(_Section):
-    """The ``[telemetry]`` section of a node's configuration: metrics, logging, reflection and channelz."""
+    """The ``[telemetry]`` section of a node's configuration: metrics, traces, logging, reflection and channelz."""
 
     metrics: str | None = key(
         HostPort(listening=True),
@@ -274,6 +274,7 @@ class TelemetrySettings(_Section):
     log_format: Literal["text", "json"] = key(Choice(("text", "json")), "the log format of `orbit-net serve`", "text")
     reflection: bool = key(Flag(), "serve gRPC server reflection", default=True)
     channelz: bool = key(Flag(), "serve gRPC channelz", default=True)
+    traces: bool = key(Flag(), "record OpenTelemetry spans; needs the extra `otel` and an SDK", default=False)
 
 
 @set_module("orbit_net.node")

@@ -225,7 +225,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if end and not self._client_streaming:
             raise LocalProtocolError("a unary request needs one message before it is ended")
         if observed.calls is not None:
-            call.observe(observed.calls, self._context)
+            call.observe(observed.calls, self._context, self._request_type)
         chain = self._context.chain
         if chain is None:
             await self.start_request()
@@ -274,7 +274,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         call, data = self._call, None
         if not self._requested:
             if observed.calls is not None:
-                call.observe(observed.calls, self._context)
+                call.observe(observed.calls, self._context, self._request_type)
             if self._context.chain is None and not self._hooks.sees_messages:
                 # No user code runs between the headers and the message, so they share one write.
                 data = self._encode(message, compress=compress)
@@ -353,7 +353,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if self._requested or context.chain or self._hooks.sees_messages or call.hedging is not None:
             return False
         if observed.calls is not None:
-            call.observe(observed.calls, context)
+            call.observe(observed.calls, context, self._request_type)
         data = self._encode(message, compress=True)
         self._requested = True
         if self._server_streaming or not call.owned:

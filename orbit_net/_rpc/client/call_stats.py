@@ -98,6 +98,7 @@ class CallRecorder:
         "_ended",
         "_followed",
         "_intercepted",
+        "_request_type",
         "added",
         "attempts",
         "delivered_at",
@@ -116,11 +117,14 @@ class CallRecorder:
         "tells",
     )
 
-    def __init__(self, audience: Sequence[CallAudience], method: str, target: str, *, intercepted: bool) -> None:
+    def __init__(
+        self, audience: Sequence[CallAudience], method: str, target: str, request_type: type, *, intercepted: bool
+    ) -> None:
         """Notify ``audience`` that the call starts. Interested observers add themselves to ``observers``."""
         self.side: Side = "client"
         self.method = method
         self.target = target
+        self._request_type = request_type
         self.fields: Sequence[Field] = ()
         self.added: Sequence[Field] = ()
         self.observers: list[CallObserver] = []
@@ -148,6 +152,11 @@ class CallRecorder:
         if last is not None:
             self.end()  # the observers that saw the start also get an end
             raise last
+
+    @property
+    def is_grpcio(self) -> bool:
+        """Whether the call was made through the grpcio adapter."""
+        return hasattr(self._request_type, "_is_grpcio")
 
     @property
     def registered(self) -> bool:

@@ -223,12 +223,14 @@ class Call:
         """Replace the deadline, in event loop time. Only valid before :meth:`start`."""
         self.deadline = deadline
 
-    def observe(self, audience: Sequence[CallAudience], context: CallContext) -> None:
+    def observe(self, audience: Sequence[CallAudience], context: CallContext, request_type: type) -> None:
         """Report the start of the call to observers, once, and record the rest for them."""
         # Internal calls, such as health checks, have no target and are not observed.
         if self.recorder is None and self.failure is None and context.target is not None:
             intercepted = context.chain is not None
-            self.recorder = _recorder_class()(audience, self._method.path, context.target, intercepted=intercepted)
+            self.recorder = _recorder_class()(
+                audience, self._method.path, context.target, request_type, intercepted=intercepted
+            )
 
     def cork(self) -> None:
         """Hold the headers back until :meth:`uncork`, so that the first message can share their write."""

@@ -389,7 +389,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     def _report_start(self) -> None:
         assert self._arrival is not None
         arrival, self._arrival = self._arrival, None
-        report = _reports()(arrival, self._head, self._stream)
+        report = _reports()(arrival, self._head, self._stream, self._context.router)
         if report.observers:
             self._report = report
 

@@ -27,11 +27,24 @@ Arrival: TypeAlias = "tuple[Sequence[CallAudience], float]"
 class ServerReport(Meter):
     """The record of one server call. Created in the handler's context and passed to observers at start and end."""
 
-    __slots__ = ("_arrived", "added", "attempts", "last", "message", "method", "registered", "side", "target")
+    __slots__ = (
+        "_arrived",
+        "_handler",
+        "_router",
+        "added",
+        "attempts",
+        "last",
+        "message",
+        "method",
+        "registered",
+        "side",
+        "target",
+    )
 
-    def __init__(self, arrival: Arrival, head: RequestHead, stream: CallStream) -> None:
+    def __init__(self, arrival: Arrival, head: RequestHead, stream: CallStream, router: object = None) -> None:
         """Offer the call to each observer, and count its messages if any of them subscribes."""
         handler, block = head.handler, stream.headers
+        self._handler, self._router = handler, router
         self.side: Side = "server"
         self.method = head.path
         self.target = ""
@@ -60,6 +73,12 @@ class ServerReport(Meter):
         if last is not None:
             self.end(Status.UNAVAILABLE, "the server is shutting down")  # earlier observers have seen the start
             raise last
+
+    @property
+    def is_grpcio(self) -> bool:
+        """Whether the call goes to the servicers of a server of the grpcio adapter."""
+        function = self._handler.func if self._handler is not None and self.registered else self._router
+        return getattr(getattr(function, "__self__", None), "_is_grpcio", False)
 
     @classmethod
     def emit_rejected(

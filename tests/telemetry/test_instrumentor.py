@@ -1,0 +1,114 @@
+"""Tracing through the entry point of opentelemetry-instrument and through a node's key."""
+
+from contextlib import contextmanager
+
+import pytest
+from opentelemetry import context, propagate, trace
+from opentelemetry.propagators.composite import CompositePropagator
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from orbit_net import grpcio
+from orbit_net._base.observe.topics import observed
+from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.telemetry._instrumentor import Instrumentor
+from orbit_net.telemetry.opentelemetry import Traces
+from orbit_net.testing import ChannelFor
+from support.echo import EchoStub, RawCodec, running
+from support.spans import named
+
+pytestmark = pytest.mark.anyio
+
+ONCE = [f"{kind}.test.Echo.Unary" for kind in ("Attempt", "Recv", "Sent")]
+
+
+@pytest.fixture
+def exporter(monkeypatch):
+    provider, exporter = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)  # the public function works only once
+    yield exporter
+    assert observed.calls is None
+
+
+@contextmanager
+def instrumented():
+    instrumentor = Instrumentor()
+    instrumentor.instrument(skip_dep_check=True)
+    try:
+        yield
+    finally:
+        instrumentor.uninstrument()
+
+
+def names(exporter):
+    return sorted(span.name for span in exporter.get_finished_spans() if "Echo" in span.name)
+
+
+async def spans_of_a_call(exporter):
+    exporter.clear()
+    async with running() as (_, _, stub):
+        await stub.unary(b"x")
+    return names(exporter)
+
+
+def node():
+    settings = {"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"}
+    return OrbitNode(NodeConfig.load(environment={}, node=settings, telemetry={"traces": True}))
+
+
+async def test_call_is_traced_once_with_a_node_an_instrumentor_and_explicit_traces(exporter):
+    async with node():
+        with instrumented():
+            assert await spans_of_a_call(exporter) == ONCE
+            with Traces():
+                assert await spans_of_a_call(exporter) == ONCE
+        assert await spans_of_a_call(exporter) == ONCE
+    assert await spans_of_a_call(exporter) == []
+
+
+async def test_node_with_traces_needs_a_provider(monkeypatch):
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", None)
+    monkeypatch.delenv("OTEL_TRACES_EXPORTER", raising=False)
+    with pytest.raises(ConfigurationError, match=r"telemetry\.traces"):
+        node()
+
+
+async def test_spans_have_the_rpc_attributes(exporter):
+    with instrumented(), pytest.raises(RpcError):
+        async with ChannelFor([], RawCodec()) as channel:
+            await EchoStub(channel).unary(b"x")
+    expected = {"rpc.system": "grpc", "rpc.service": "test.Echo", "rpc.method": "Unary", "rpc.grpc.status_code": 12}
+    assert [named(exporter.get_finished_spans(), name).attributes for name in ONCE[1:]] == [expected] * 2
+
+
+async def test_later_propagator_and_suppression_are_honoured(exporter, monkeypatch):
+    with instrumented():
+        monkeypatch.setattr(propagate, "_HTTP_TEXT_FORMAT", CompositePropagator([]))
+        await spans_of_a_call(exporter)
+        assert named(exporter.get_finished_spans(), ONCE[1]).parent is None
+        token = context.attach(context.set_value("suppress_instrumentation", True))
+        assert await spans_of_a_call(exporter) == [ONCE[1]]
+        context.detach(token)
+
+
+async def test_only_channels_and_servers_of_the_adapter_are_left_to_grpcios_instrumentation(exporter):
+    async def echo(request, _):
+        return request
+
+    server, servicers = grpcio.aio.server(), grpcio.aio.Servicers()
+    for each in (server, servicers):
+        each.add_registered_method_handlers("test.Echo", {"Unary": grpcio.unary_unary_rpc_method_handler(echo)})
+    with instrumented():
+        port = server.add_insecure_port("127.0.0.1:0")
+        await server.start()
+        async with grpcio.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            await channel.unary_unary("/test.Echo/Unary")(b"x")
+            await channel.unary_unary("/test.Echo/Routed")(b"x").code()
+        await server.stop(None)
+        assert names(exporter) == []
+        async with ChannelFor([servicers], RawCodec()) as channel:
+            await EchoStub(channel).unary(b"x")
+        assert names(exporter) == ONCE
