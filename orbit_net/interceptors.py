@@ -1,7 +1,7 @@
 """Ready-made interceptors. :mod:`orbit_net.interceptor` explains how to write your own.
 
 On a server, list them in this order, outermost first: :class:`CallLogging`, :class:`DefaultDeadline`,
-:class:`BearerAuthentication`, :class:`ConcurrencyLimit`, and then the application's own.
+:class:`BearerAuthentication`, :class:`ConcurrencyLimit`, :class:`Validation`, and then the application's own.
 """
 
 from orbit_net._rpc.interceptors.authentication import BearerAuthentication, current_identity
@@ -9,6 +9,7 @@ from orbit_net._rpc.interceptors.bearer import BearerToken
 from orbit_net._rpc.interceptors.concurrency import ConcurrencyLimit
 from orbit_net._rpc.interceptors.deadline import DefaultDeadline
 from orbit_net._rpc.interceptors.logging import CallLogging
+from orbit_net._rpc.interceptors.validation import Validation
 
 __all__ = [
     "BearerAuthentication",
@@ -16,6 +17,7 @@ __all__ = [
     "CallLogging",
     "ConcurrencyLimit",
     "DefaultDeadline",
+    "Validation",
     "current_identity",
 ]
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 
-__all__ = ["find_common", "missing_hint"]
+__all__ = ["find_common", "missing_hint", "validation_rules"]
 
+_VALIDATE = "buf/validate/validate.proto"
 _PACKAGE = "googleapis-common-protos"
 _FOLDERS = ("google/api/", "google/cloud/", "google/logging/", "google/longrunning/", "google/rpc/", "google/type/")
 _RENAMED = {"google/longrunning/operations.proto": "google/longrunning/operations_proto.proto"}
@@ -23,8 +25,20 @@ def find_common(name: str) -> Path | None:
     return None
 
 
+def validation_rules(name: str) -> bytes | None:
+    """Return the serialized descriptor of ``name`` if it is protovalidate's file, and that package is installed."""
+    if name != _VALIDATE:
+        return None
+    try:
+        return bytes(import_module("protovalidate").ViolationsPb.desc().file.proto.to_binary())
+    except (ImportError, AttributeError):  # before version 2, it has no descriptor
+        return None
+
+
 def missing_hint(name: str) -> str:
     """Return where to get an import that was not found, or an empty text."""
+    if name == _VALIDATE:
+        return "install protovalidate, or run buf export buf.build/bufbuild/protovalidate --output deps and add -I deps"
     if name.startswith("google/protobuf/") and name.endswith("_features.proto"):
         return "it comes with protoc: add -I with protoc's include folder"
     return (

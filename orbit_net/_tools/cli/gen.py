@@ -152,6 +152,8 @@ def run(options: argparse.Namespace) -> int:
         status = _check(files, inputs, options) if options.check else _write(files, inputs, options)
         if not options.check:
             _report(f"note: {line}" for line in sorted(renames))
+            if any(file.full_name == "buf.validate" for file in parsed):
+                _report(["note: buf.validate rules are checked only by servers with orbit_net.interceptors.Validation"])
         return status if document is None else _write_document(document, options)
     except CompileError as error:
         return _report(str(mistake) if mistake.file else f"orbit-net gen: {mistake}" for mistake in error.mistakes)

@@ -6,7 +6,7 @@ import codecs
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.compiler.common_protos import find_common, missing_hint
+from orbit_net.compiler.common_protos import find_common, missing_hint, validation_rules
 from orbit_net.compiler.errors import CompileError, Mistake
 
 from .canonical import Canonicalizer
@@ -144,6 +144,8 @@ class Loader:
             if path is None and (built_in := well_known_file(name)):
                 return built_in
             path = path or find_common(name)
+            if path is None and (rules := validation_rules(name)):
+                return read_descriptor(rules)
             file = None if path is None else parse(name, _text(path))
         except (OSError, UnicodeError) as error:
             reason = error.strerror if isinstance(error, OSError) and error.strerror else error
