@@ -62,6 +62,7 @@ def test_tests_of_the_greeter_example_pass(folder):
 def test_every_example_program_is_listed_in_the_docs():
     """A program that the page does not name is not run."""
     programs = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*.py") if "generated" not in path.parts}
+    programs -= {"profiles/service.py", "profiles/client.py"}  # test_monitoring.py runs them
     assert programs == {*EXAMPLES, "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
 
 
