@@ -35,6 +35,7 @@ from orbit_net._cluster.node.state_service import StateService
 from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder
+from orbit_net._rpc.server.background import Job, jobs_of, serve_beside
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_thread
 from orbit_net.channelz import Channelz, ChannelzRegistry
@@ -46,7 +47,7 @@ from orbit_net.telemetry import Metrics
 
 if TYPE_CHECKING:
     import signal
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
     from orbit_net._base.aio.closing import Caller
     from orbit_net._cluster.node.features.transactions import TransactionFeature
@@ -381,13 +382,35 @@ class OrbitNode(Openable):
         self._check()
         await self._readiness.wait_stage(*stages)
 
-    async def run(self, *, signals: Collection[signal.Signals] = STOP_SIGNALS) -> None:
+    async def run(
+        self,
+        *,
+        signals: Collection[signal.Signals] = STOP_SIGNALS,
+        background: Iterable[Callable[[], Awaitable[object]]] = (),
+    ) -> None:
         """Serve until one of ``signals`` or an operator's drain request arrives, then shut down as :meth:`drain` does.
 
         A second signal cancels the open calls. If Raft has failed, or a class does not fit the stored state, that error
         is raised. Python delivers signals only to the main thread, so pass ``signals=()`` on other threads.
+
+        The async functions in ``background`` start when the node is ready, and are cancelled once it has shut down. If
+        one raises an exception, the node shuts down and this raises it. An :class:`OrbitError` during the shutdown, as
+        from a call to an actor, only ends its job.
         """
         self._check()
+        serve = partial(self._serve, signals)
+        await serve_beside(serve, jobs_of(background), self.server.settings, self.drain, self._run_job)
+        if self._failure is not None:
+            raise self._failure
+
+    async def _run_job(self, job: Job) -> None:
+        try:
+            await job.run(self.wait_ready)
+        except OrbitError:
+            if self.stage not in (Stage.LEAVING, Stage.GONE):
+                raise
+
+    async def _serve(self, signals: Collection[signal.Signals]) -> None:
         if signals:
             check_thread("OrbitNode.run")
             with SignalWatch(signals) as watch:
@@ -395,10 +418,9 @@ class OrbitNode(Openable):
                     tasks.start_soon(self._handle_signals, watch)
                     await self._readiness.wait_stage(Stage.GONE)
                     tasks.cancel_scope.cancel()
+            watch.expect_exit()
         else:
             await self._readiness.wait_stage(Stage.GONE)
-        if self._failure is not None:
-            raise self._failure
 
     async def _handle_signals(self, watch: SignalWatch) -> None:
         number = await watch.wait()

@@ -7,6 +7,7 @@ import signal
 import socket
 import threading
 from contextlib import closing, suppress
+from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import anyio
@@ -29,6 +30,8 @@ STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, *_CTRL_BREAK)
 """On Windows no other process can send SIGTERM, and supervisors send Ctrl-Break instead."""
 _STARTED_IGNORING_SIGINT: Final = signal.getsignal(signal.SIGINT) == signal.SIG_IGN
 """Shell scripts start background jobs with SIGINT ignored. That is not the program's own choice."""
+_EXIT_TIME: Final = 5.0
+"""Seconds for which a process may outlive a server that a signal has stopped, before a warning names the cause."""
 
 
 class StoppableServer(Protocol):
@@ -64,6 +67,7 @@ async def stop_on_signals(
     with SignalWatch(signals) as watch:
         await watch.wait()
         await server.drain(seconds)
+    watch.expect_exit()
 
 
 async def serve_until_stopped(
@@ -91,6 +95,7 @@ async def serve_until_stopped(
             tasks.start_soon(_drain_on_signals, server, watch, seconds)
             await server.wait_closed()
             tasks.cancel_scope.cancel()
+    watch.expect_exit()
 
 
 async def _drain_on_signals(server: StoppableServer, watch: SignalWatch, grace: float) -> None:
@@ -103,6 +108,24 @@ async def _drain_on_signals(server: StoppableServer, watch: SignalWatch, grace: 
         _log.info("received %s: stopping immediately", number.name)
         watch.leave()
         server.close()
+
+
+def _warn_of_survivors(number: signal.Signals, tasks: list[anyio.TaskInfo], threads: list[threading.Thread]) -> None:
+    names = {
+        f"task {task.coro.__qualname__ if str(task.name).startswith('Task-') else task.name}"
+        for task in tasks
+        if iscoroutine(task.coro)
+        and getcoroutinestate(task.coro) != CORO_CLOSED
+        and not task.coro.__qualname__.startswith(("TaskOwner.", "Runner.init", "EntryQueue."))  # ours and trio's
+    }
+    names |= {f"thread {thread.name}" for thread in threads if thread.is_alive()}
+    if names and not _watches:  # with a watch, the program is serving again
+        _log.warning(
+            "the server has stopped after %s, but the process is still running: %s. Another SIGTERM ends it; "
+            "pass endless jobs as background= to have them cancelled",
+            number.name,
+            ", ".join(sorted(names)[:20]),
+        )
 
 
 def check_thread(what: str) -> None:
@@ -172,6 +195,7 @@ class SignalWatch:
             self._signals = frozenset(map(signal.Signals, signals))
         except (TypeError, ValueError):
             raise invalid_argument("signals", signals, "signals, such as signal.SIGTERM") from None
+        self._received: signal.Signals | None = None
         self._reader, self._writer = socket.socketpair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)
@@ -211,6 +235,18 @@ class SignalWatch:
                 if signal.getsignal(number) is _on_signal:
                     signal.signal(number, signal.SIG_DFL if before is None else before)
 
+    def expect_exit(self) -> None:
+        """If a stop signal was received, log a warning should tasks or threads keep the process from exiting."""
+        if self._received in STOP_SIGNALS:
+            threads = [one for one in threading.enumerate() if not one.daemon and one is not threading.main_thread()]
+            # A thread, because the process may also outlive its event loop.
+            timer = threading.Timer(
+                _EXIT_TIME, _warn_of_survivors, (self._received, anyio.get_running_tasks(), threads)
+            )
+            timer.name, timer.daemon = "orbit_net.exit", True
+            with suppress(RuntimeError):  # no thread can be started
+                timer.start()
+
     def on_signal(self, number: signal.Signals) -> None:
         """Wake :meth:`wait`. Runs in a signal handler, where only a socket write can wake the event loop."""
         if number in self._signals:
@@ -223,4 +259,5 @@ class SignalWatch:
         with closing(read_waiter(self._reader)) as reader:
             while not byte & _FROM_HANDLER:  # skip wakeup-fd bytes: the Python handler runs next
                 [byte] = await reader.next(1)
-        return signal.Signals(byte - _FROM_HANDLER)
+        self._received = signal.Signals(byte - _FROM_HANDLER)
+        return self._received

@@ -194,6 +194,7 @@ class _Supervisor:
                     await self._drain()
                 finally:
                     await self._stop()
+        watch.expect_exit()
 
     async def _receive(self, watch: SignalWatch) -> None:
         while True:

@@ -453,3 +453,39 @@ async def test_node_fails_to_open_when_its_port_is_in_use(site, tmp_path):
                 await second.open()
             assert second.raft.storage.directory == other / "a" / "raft"
             assert nodes["a"].stage is Stage.SERVING
+
+
+async def test_background_jobs_start_on_a_ready_node_and_end_with_it():
+    stages = []
+
+    async def endless():
+        stages.append(node.stage)
+        try:
+            await anyio.sleep_forever()
+        finally:
+            stages.append(node.stage)
+
+    async def interrupted():
+        await anyio.wait_all_tasks_blocked()
+        node.leave()
+        raise ConnectionLost("the node is leaving")
+
+    async with OrbitNode(config()) as node:
+        await node.run(signals=(), background=[endless, interrupted])
+    assert stages == [Stage.SERVING, Stage.GONE]
+
+
+async def test_failed_background_job_shuts_its_node_down():
+    async def job():
+        raise StorageError("full")
+
+    async with OrbitNode(config()) as node:
+        with pytest.raises(StorageError, match="full"):
+            await node.run(signals=(), background=[job])
+        assert node.stage is Stage.GONE
+
+
+async def test_node_that_stops_before_it_is_ready_starts_no_background_job():
+    async with OrbitNode(config()) as node:
+        node.leave()
+        await node.run(signals=(), background=[pytest.fail])

@@ -257,3 +257,30 @@ def test_stop_on_signals_beside_serve_exits_cleanly(program):
     process.send_signal(signal.SIGINT)
     status, output, errors = ended(process)
     assert (status, output[-1], errors) == (0, "end", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_signal_drains_a_server_with_an_endless_job_and_the_program_exits(program, anyio_backend, number):
+    process, target = program("await server.serve('127.0.0.1:0', background=[anyio.sleep_forever])", NATIVE)
+    assert anyio.run(call_across, number, process, target, backend=anyio_backend) == [b"0.2"]
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("work", "name"),
+    [
+        ("tasks.start_soon(anyio.sleep_forever)", "sleep_forever"),
+        ("import threading; threading.Thread(target=threading.Event().wait, name='feed').start()", "thread feed"),
+    ],
+    ids=["task", "thread"],
+)
+def test_process_that_outlives_its_server_logs_the_cause_and_ends_on_the_next_signal(program, work, name):
+    process, _ = program(f"{work}; {SERVE}", f"sys.modules['{SignalWatch.__module__}']._EXIT_TIME = 0.2\n{RUN}")
+    process.terminate()
+    line = process.stderr.readline()
+    assert name in line
+    assert "TaskOwner" not in line
+    process.terminate()
+    assert ended(process)[0] == -signal.SIGTERM
