@@ -1,4 +1,4 @@
-"""Runs programs under monitoring SDKs, and prints the results as JSON: ``python -m support.monitored NAME ARGUMENT...``.
+"""Runs programs under monitoring SDKs, and prints JSON: ``python -m support.monitored NAME ARGUMENT...``.
 
 The SDKs have default hosts, so this runs only through scripts/loopback_only.sh, and points them at its own collector.
 """
