@@ -197,3 +197,5 @@ def test_documented_example_works_and_gen_notes_the_interceptor_once(tmp_path, m
     assert capsys.readouterr().err.count("Validation") == 1
     monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
     assert output_of(blocks["py"]) == blocks["text"].split()
+    assert main(["gen", "--style=grpcio", "--out=.", "users.proto", "buf/validate/validate.proto"]) == 0
+    assert output_of("import users_pb2") == []
