@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 _MAX_DETAILS: Final = 2048
 """Bytes of violations. They are sent in two forms and in base64, and most clients accept 8 KiB of trailers."""
+_FAIL_FAST: Final = 4096
+"""Larger requests stop at their first violation: 100 kB can hold 100,000, which took 2.4 s and 400 MB to collect."""
 
 
 @set_module("orbit_net.interceptors")
@@ -27,9 +29,11 @@ class Validation:
     """A server interceptor that checks each request message against the ``buf.validate`` rules in its proto.
 
     An invalid message ends the call with INVALID_ARGUMENT. The details are a ``buf.validate.Violations`` and a
-    :class:`~orbit_net.details.BadRequest`, with as many violations as fit in 2 KiB. If a message has no descriptor or
-    a rule is broken, the call fails with UNKNOWN and the cause is logged. ``exempt`` lists paths
-    (``/package.Service/Method``) that are not checked.
+    :class:`~orbit_net.details.BadRequest`, with as many violations as fit in 2 KiB, or the first one if the message is
+    larger than 4 KiB.
+
+    If a message has no descriptor or a rule is broken, the call fails with UNKNOWN and the cause is logged.
+    ``exempt`` lists paths (``/package.Service/Method``) that are not checked.
 
     Raises :class:`~orbit_net.errors.ConfigurationError` unless ``protobuf`` and ``protovalidate`` 2 are installed. The
     latter has compiled code, so no extra installs it.
@@ -60,7 +64,7 @@ class Validation:
             raise ConfigurationError("Validation is an interceptor for servers, not for channels")
 
         async def check(request: Any) -> Any:
-            if violations := self._check(self._readable(call, request)):
+            if violations := self._check(self._readable(call, request), call.message_size):
                 text, details = self._describe(violations)
                 if isinstance(request, bytes):  # the grpcio adapter would send the status without its details
                     await call._finish_with_status(Status.INVALID_ARGUMENT, text, details)  # noqa: SLF001
@@ -81,11 +85,11 @@ class Validation:
         except DecodeError as error:
             raise call._unreadable(*decode_failure("the request message", error)) from error  # noqa: SLF001
 
-    def _check(self, message: Any) -> Sequence[Any]:
+    def _check(self, message: Any, size: int) -> Sequence[Any]:
         cls = type(message)
         validator = self._validators.get(cls) or self._validators.setdefault(cls, self._library.Validator())
         try:
-            violations: Sequence[Any] = validator.collect_violations(message)
+            violations: Sequence[Any] = validator.collect_violations(message, fail_fast=size > _FAIL_FAST)
         except self._library.EvaluationError:  # its text may quote the request, and would be logged
             text = f"failed to evaluate a rule of {foreign_name(cls)}; protovalidate.validate() gives the reason"
             raise RuntimeError(text) from None

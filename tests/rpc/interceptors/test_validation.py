@@ -142,9 +142,11 @@ async def test_many_violations_are_cut_to_fit_the_trailers(api, protocol):
     async with Server([generated(api, [])], interceptors=[Validation()], web=True) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target, protocol=protocol, proxy=None) as channel:
-            error = await failure(api.services.UsersStub(channel).add(api.User(friends=[api.User(-1)] * 1000)))
+            error = await failure(api.services.UsersStub(channel).add(api.User(friends=[api.User(-1)] * 200)))
+            large = await failure(api.services.UsersStub(channel).add(api.User(friends=[api.User(-1)] * 1000)))
     assert fields(error)[10] == ("friends[10].age", "int32.gte")
-    assert "999" in error.message
+    assert "199" in error.message
+    assert len(fields(large)) == 1
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
