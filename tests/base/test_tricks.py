@@ -178,7 +178,8 @@ def requirements():
 def test_every_imported_package_is_declared():
     packages = {name.partition(".")[0] for nodes in modules().values() for name in imported(nodes)}
     needed = {DISTRIBUTIONS.get(name, name) for name in packages - sys.stdlib_module_names - PROVIDED}
-    assert needed - {one.name for one in requirements()} == set()
+    # protovalidate has compiled code, so it must not be declared: users of Validation install it.
+    assert needed - {one.name for one in requirements()} == {"protovalidate"}
 
 
 @pytest.mark.parametrize("name", sorted(tricks.BOUNDED))
