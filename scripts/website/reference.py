@@ -111,7 +111,7 @@ def _submodules(tree: str) -> list[str]:
 def pages() -> dict[str, str]:
     """Return a page for each module, and one that lists them, by file name."""
     names = public()
-    texts = _pages({module: names[module] for module in names if not module.startswith(tuple(_TREES))})
+    texts = _pages({module: names[module] for module in names if ".".join(module.split(".")[:2]) not in _TREES})
     texts |= {tree: _tree_page(tree, names) for tree in _TREES}
     found = {f"{module.removeprefix('orbit_net.')}.md": text for module, text in texts.items()}
     groups = [
@@ -189,7 +189,7 @@ def _tree_page(tree: str, names: dict[str, list[str]]) -> str:
     rows = [
         f"| `{module}` | {', '.join(f'`{name}`' for name in names[module])} |"
         for module in names
-        if module.startswith(tree) and names[module]
+        if f"{module}.".startswith(f"{tree}.") and names[module]
     ]
     return "\n".join([f"# {tree}", "", _TREES[tree], "", "| module | names |", "|---|---|", *rows, ""])
 
