@@ -35,6 +35,7 @@ from orbit_net._cluster.node.state_service import StateService
 from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder
+from orbit_net._rpc.server.background import Job, jobs_of, serve_beside
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_thread
 from orbit_net.channelz import Channelz, ChannelzRegistry
@@ -46,7 +47,7 @@ from orbit_net.telemetry import Metrics
 
 if TYPE_CHECKING:
     import signal
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
     from orbit_net._base.aio.closing import Caller
     from orbit_net._cluster.node.features.transactions import TransactionFeature
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, NodeId, NodeInfo
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import ServerStream
+    from orbit_net.telemetry._instrumentor import Instrumentor
     from orbit_net.telemetry.prometheus import MetricsServer
     from orbit_net.transactions import Behaviour, TransactionNode
 
@@ -137,6 +139,7 @@ class OrbitNode(Openable):
         self.server = channelz.add(self._new_server(services, interceptors, channelz))
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
+        self._traces = _new_traces() if config.telemetry.traces else None
         self._tasks = TaskOwner("a node")
         self._store_host = StoreHost(parts, self._readiness)
         self._failure: OrbitError | None = None
@@ -265,6 +268,8 @@ class OrbitNode(Openable):
             self.metrics.open()
         else:
             await self._page.open()
+        if self._traces is not None:
+            self._traces.instrument()
         # The logs are recovered before any call is served. Actors open last, so that they close first.
         for feature in self._parts.features:
             await feature.open()
@@ -363,6 +368,8 @@ class OrbitNode(Openable):
             await close_in_turn(*closers)
         finally:
             self.metrics.close()
+            if self._traces is not None:
+                self._traces.uninstrument()
             self._links.close()
             if self._tasks.opened:
                 self._readiness.enter(Stage.GONE)  # ends run()
@@ -383,13 +390,35 @@ class OrbitNode(Openable):
         self._check()
         await self._readiness.wait_stage(*stages)
 
-    async def run(self, *, signals: Collection[signal.Signals] = STOP_SIGNALS) -> None:
+    async def run(
+        self,
+        *,
+        signals: Collection[signal.Signals] = STOP_SIGNALS,
+        background: Iterable[Callable[[], Awaitable[object]]] = (),
+    ) -> None:
         """Serve until one of ``signals`` or an operator's drain request arrives, then shut down as :meth:`drain` does.
 
         A second signal cancels the open calls. If Raft has failed, or a class does not fit the stored state, that error
         is raised. Python delivers signals only to the main thread, so pass ``signals=()`` on other threads.
+
+        The async functions in ``background`` start when the node is ready, and are cancelled once it has shut down. If
+        one raises an exception, the node shuts down and this raises it. An :class:`OrbitError` during the shutdown, as
+        from a call to an actor, only ends its job.
         """
         self._check()
+        serve = partial(self._serve, signals)
+        await serve_beside(serve, jobs_of(background), self.server.settings, self.drain, self._run_job)
+        if self._failure is not None:
+            raise self._failure
+
+    async def _run_job(self, job: Job) -> None:
+        try:
+            await job.run(self.wait_ready)
+        except OrbitError:
+            if self.stage not in (Stage.LEAVING, Stage.GONE):
+                raise
+
+    async def _serve(self, signals: Collection[signal.Signals]) -> None:
         if signals:
             check_thread("OrbitNode.run")
             with SignalWatch(signals) as watch:
@@ -397,10 +426,9 @@ class OrbitNode(Openable):
                     tasks.start_soon(self._handle_signals, watch)
                     await self._readiness.wait_stage(Stage.GONE)
                     tasks.cancel_scope.cancel()
+            watch.expect_exit()
         else:
             await self._readiness.wait_stage(Stage.GONE)
-        if self._failure is not None:
-            raise self._failure
 
     async def _handle_signals(self, watch: SignalWatch) -> None:
         number = await watch.wait()
@@ -450,6 +478,15 @@ class OrbitNode(Openable):
 def service_names(services: Collection[Any]) -> list[str]:
     """Return the names of ``services``, as health checks use them. Raises the same errors as :class:`Server`."""
     return sorted({path.split("/")[1] for path in handlers_by_path(services)})
+
+
+def _new_traces() -> Instrumentor:
+    try:
+        from orbit_net.telemetry._instrumentor import Instrumentor, require_provider  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError as error:
+        raise ConfigurationError(f"telemetry.traces needs {error.name}: {install_command('otel')}") from None
+    require_provider()
+    return Instrumentor()
 
 
 def _new_page(address: str | None, metrics: Metrics) -> MetricsServer | None:
