@@ -107,23 +107,27 @@ class Codec:
     entries, as in Google's parsers. Timestamps and Durations keep their nanoseconds; one that is out of range can be
     forwarded, and raises :class:`DecodeError` when it is used.
 
-    ``max_elements`` bounds the CPU time of decoding one message, which depends on elements rather than bytes: 4 MiB can
-    hold 2 million empty messages, which take 5 seconds. Each field that is read counts as one element, at any depth and
+    By default, a message is rejected only if it expands far beyond ordinary data, as a million empty messages do: it
+    has more than 100,000 elements, and would take more memory than 64 MB plus 64 times its size. A channel or server
+    without an explicit codec raises the first two in proportion to a ``max_receive_message`` above 4 MiB.
+
+    ``max_elements`` replaces that rule with a limit on elements, which bounds the CPU time of decoding.
+    Each field that is read counts as one element, at any depth and
     also inside an unknown group. So does each packed enum value, and each run of four packed varints if any in the
     field is longer than a byte. Creating a message costs one element per sixteen fields that its class declares. Other
-    packed numbers, strings and bytes are copied in bulk and cost nothing extra. At the default of 100,000, the worst 4
-    MiB input that was measured takes 170 ms. Messages of up to 32 KiB are not counted.
+    packed numbers, strings and bytes are copied in bulk and cost nothing extra. At 100,000, the worst 4 MiB input
+    that was measured takes 170 ms. Messages of up to 32 KiB are not counted.
 
-    A channel or server without an explicit codec allows 100,000 elements per 4 MiB of its ``max_receive_message``, and
-    never fewer. A message with more fails its call with RESOURCE_EXHAUSTED.
+    A rejected message fails its call with RESOURCE_EXHAUSTED.
     """
 
     __content_subtype__ = "proto"
 
-    def __init__(self, *, max_elements: int = _ELEMENTS) -> None:
-        if max_elements < 1:
+    def __init__(self, *, max_elements: int | None = None) -> None:
+        if max_elements is not None and max_elements < 1:
             raise ConfigurationError(f"max_elements is {max_elements!r}; it must be at least 1")
-        self.max_elements = max_elements
+        self.max_elements = _ELEMENTS if max_elements is None else max_elements
+        self._has_default = max_elements is None
         self._usual_elements = _ELEMENTS
         self._encoders: dict[Any, Callable[[Any], bytes]] = {}
         self._decoders: dict[Any, Callable[..., Any]] = {}
@@ -165,13 +169,23 @@ class Codec:
 
     def _decoder(self, cls: Any) -> Callable[[bytes], Any]:
         functions = _functions()
-        decode = None if functions is None else functions.compiled_decoder(cls, self.max_elements)
+        decode = (
+            None
+            if functions is None
+            else functions.compiled_decoder(cls, self.max_elements, by_memory=has_default_limit(self))
+        )
         return decode or (lambda data: self._others.decode(data, cls))
+
+
+def has_default_limit(codec: object) -> bool:
+    """Return whether the program has not set ``max_elements``, as an argument or an attribute."""
+    return isinstance(codec, Codec) and codec._has_default and codec.max_elements == codec._usual_elements  # noqa: SLF001
 
 
 def default_codec(max_message: int) -> Codec:
     """Return the codec for received messages of up to ``max_message`` bytes: its element limit grows with that size."""
-    codec = Codec(max_elements=max(_ELEMENTS, _ELEMENTS * max_message // _USUAL_SIZE))
+    codec = Codec()
+    codec.max_elements = max(_ELEMENTS, _ELEMENTS * max_message // _USUAL_SIZE)
     codec._usual_elements = codec.max_elements  # noqa: SLF001 - a constructor in all but name
     return codec
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import nullcontext
+from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, is_compilable
 from orbit_net._rpc.codec.oneofs import assignment, has_own_setter
-from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, ZERO, Members, write
+from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, UNNAMED_BLOCKS, ZERO, Members, write
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,6 +30,8 @@ _LEAF: Final = 4
 """The number of tags compared sequentially; more are dispatched by binary search."""
 _WIDE: Final = 32
 """From this many fields on, a decoder copies a dictionary of defaults, and touches only the fields that it reads."""
+_UNUSUAL: Final = 32
+"""Extra blocks for what encoders rarely write, and costs much time per byte: a field again, or an empty row."""
 _SLICED: Final = 1024
 """A shorter element of a list is decoded from a copy of its bytes: CPython allocates each offset above 256."""
 
@@ -47,6 +50,8 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
     local = {field.name: f"found[{field.name!r}]" if wide else f"field_{field.number}" for field in fields}
     with source.block(f"def decode(data, position, end, depth, state, message=None{', last=0' if group else ''}):"):
         _begin(source, counted=counted)
+        if counted:
+            _weigh(source, blocks_of(fields) - len(fields) // FIELDS_AN_ELEMENT)
         with source.block("if message is None:"):
             if counted and len(fields) >= FIELDS_AN_ELEMENT:
                 source.line(f"spend(state, {len(fields) // FIELDS_AN_ELEMENT})")
@@ -64,6 +69,8 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
         with source.block("else:"):
             # A singular message that comes in pieces is one message (protobuf, "Last One Wins"): the later piece goes
             # on where the earlier one has ended, nested fields included.
+            if counted:
+                _weigh(source, _UNUSUAL)
             source.line("unknown = pieces(message, state)")
             if wide:
                 source.line(
@@ -76,7 +83,15 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
         for field in fields:
             _add_cases(source, cases, field, fields, local, counted=counted)
         read_in_order(source, fields, cases, counted=counted, needs_start=False)
-        read_rest(source, cases, lambda: _keep(source, "data[start:position]"), counted=counted, group=group)
+        if counted:
+            _weigh_repetitions(source, fields, cases)
+
+        def keep() -> None:
+            if counted:
+                _weigh(source, 1)
+            _keep(source, "data[start:position]")
+
+        read_rest(source, cases, keep, counted=counted, group=group)
         if wide:
             unchanged = f"Message.__setattr__ is {source.constant('SETTER', cls.__setattr__)}"
             source.line(f"if type(message) is Message and {unchanged}: message.__dict__.update(found)")
@@ -92,6 +107,13 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
             with source.block(f"if {missing}:"):
                 source.line("state.append(None)")
         source.line("return message, position" if group else "return message")
+
+
+def blocks_of(fields: list[Field]) -> int:
+    """Estimate the memory of an empty message, in blocks of 64 bytes."""
+    # From 30 attributes on, CPython gives each instance a dictionary with its own keys.
+    size = 80 + len(fields) * (8 if len(fields) < 29 else 36)
+    return max(2, size // 64 + sum(bool(field.repeated or field.key) for field in fields))
 
 
 def is_plain(cls: Any) -> bool:
@@ -161,6 +183,30 @@ def _count(source: Source, offset: str, *, counted: bool) -> None:
         source.lines("for _ in allowed: break", f"else: raise TooMany({offset})")
 
 
+def _weigh(source: Source, blocks: int | str, condition: str = "") -> None:
+    """Take ``blocks`` from a budget of memory. A budget of elements is not affected."""
+    with source.block(f"if {condition}state.__class__ is Blocks:"):
+        if blocks in (1, 2):  # a call takes five times as long
+            for _ in range(int(blocks)):
+                _count(source, "position", counted=True)
+        else:
+            source.line(f"if not spend(state, {blocks}): raise TooMany(position)")
+
+
+def _weigh_repetitions(source: Source, fields: list[Field], cases: Cases) -> None:
+    """Extend the cases of singular and packed fields, of which an encoder writes each at most once."""
+
+    def case(read: Callable[[], None]) -> None:
+        _weigh(source, _UNUSUAL, "(spare := spare - 1) < 0 and ")
+        read()
+
+    source.line(f"spare = {len(fields)}")
+    for field in fields:
+        if field.key is None and (not field.repeated or field.kind.packable):
+            tag = field.tag(2 if field.repeated else None)
+            cases[tag] = partial(case, cases[tag])
+
+
 def _search(source: Source, cases: list[tuple[int, Callable[[], None]]], unknown: Callable[[], None]) -> None:
     if len(cases) > _LEAF:
         middle = len(cases) // 2
@@ -227,6 +273,8 @@ def _add_cases(
         def one() -> None:
             if kind.type == "message" and not (kind.wrapper or kind.delimited):
                 _read_element(source, kind, label)
+                if counted:
+                    _weigh(source, _UNUSUAL, "not size and ")
             else:
                 read_value(source, kind, label, "None", counted=counted)
             if kind.closed:
@@ -287,6 +335,8 @@ def read_value(
     """Read one value into ``target``; ``before`` names what a message is merged into."""
     if kind.type in VARINT:
         _read_varint(source, kind, label, target)
+        if counted and kind.type == "enum":
+            _weigh(source, UNNAMED_BLOCKS, f"{target} not in MEMBERS_{label} and ")
     elif kind.type in FIXED:
         letter, size = FIXED[kind.type]
         unpack = source.constant(f"unpack_{label}", Struct("<" + letter).unpack_from)
@@ -406,6 +456,7 @@ def read_packed(source: Source, kind: Kind, label: str, local: str, *, counted: 
         with source.block("if not values.isascii():"):
             if counted and kind.type != "enum":
                 _count_packed(source, kind)
+                _weigh(source, "count(values) * 3 >> 2")
             source.line("values = varints(values)")
             if kind.type in _FOLD_MANY:
                 source.line(f"values = {_FOLD_MANY[kind.type]}")
@@ -416,6 +467,8 @@ def read_packed(source: Source, kind: Kind, label: str, local: str, *, counted: 
             source.line("values = map(bool, values)")
         elif kind.type == "enum":
             members = source.constant(f"MEMBERS_{label}", Members(kind.cls))
+            if counted:
+                _weigh(source, f"{UNNAMED_BLOCKS} * (len(values) - sum(map({members}.__contains__, values)))")
             if kind.closed:
                 with source.block(f"for one in [one for one in values if one not in {members}]:"):
                     # The known ones of the same run are values, so the run cannot be kept as it came. Each unknown one

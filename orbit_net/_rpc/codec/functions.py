@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.compilation import counting_decoder_of, decoder_of, encoder_of
 from orbit_net._rpc.codec.explain import explain_bytes, explain_message
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError, SerializeError
 from orbit_net._rpc.codec.fields import is_compilable
-from orbit_net._rpc.codec.runtime import TooMany, budget, finish
+from orbit_net._rpc.codec.runtime import Blocks, TooMany, budget, finish
 from orbit_net.errors import DecodeError, EncodeError
 
 if TYPE_CHECKING:
@@ -22,21 +23,42 @@ _SMALL: Final = 32768
 """Messages up to this many bytes are decoded without counting their elements."""
 
 
+class _Unlocated(Exception):
+    """Decoding has failed too far into a large message for a second walk to find the field."""
+
+
 def compiled_encoder(cls: Any) -> Callable[[Any], bytes] | None:
     """Return the encoder of ``cls``, or None if it cannot be compiled. See :func:`encode_error`."""
     return encoder_of(cls) if is_compilable(cls) else None
 
 
-def compiled_decoder(cls: Any, limit: int) -> Callable[[bytes], Any] | None:
+def compiled_decoder(cls: Any, limit: int, *, by_memory: bool = False) -> Callable[[bytes], Any] | None:
     """Return a decoder of ``cls`` that allows ``limit`` elements, or None if the class cannot be compiled.
 
-    The decoder raises :class:`DecodeError`.
+    With ``by_memory`` it allows more, within a budget of :class:`Blocks`. The decoder raises :class:`DecodeError`.
     """
     if not is_compilable(cls):
         return None
     fast = decoder_of(cls)
     elements = int(min(limit, sys.maxsize))
     small = min(_SMALL, 2 * limit)  # a field takes two bytes at least
+
+    def counted(data: bytes, state: list[Any]) -> tuple[Any, list[Any]]:
+        read = partial(counting_decoder_of(cls), data, 0, len(data), DEPTH)
+        if by_memory:
+            blocks = Blocks(len(data), elements)
+            try:
+                return read(blocks), blocks
+            except TooMany:
+                pass
+            except Exception as error:
+                # Locating a fault takes several microseconds per element, so do it only within their limit.
+                try:
+                    read(state)
+                except TooMany:
+                    raise _Unlocated(type(error).__name__) from error
+                raise
+        return read(state), state
 
     def decode(data: bytes) -> Any:
         if data.__class__ is not bytes:
@@ -49,7 +71,7 @@ def compiled_decoder(cls: Any, limit: int) -> Callable[[bytes], Any] | None:
                 message = fast(data, 0, size, DEPTH, state)
             else:
                 # Only input this long pays for the counting; the decoder of everyday messages does none.
-                message = counting_decoder_of(cls)(data, 0, size, DEPTH, state)
+                message, state = counted(data, state)
         except Exception as error:
             raise _decode_error(data, cls, error, limit) from error
         if len(state) > 1 and finish(state):
@@ -105,6 +127,8 @@ def _decode_error(data: bytes, cls: Any, error: Exception, limit: int) -> Decode
     if isinstance(error, TooMany):
         place = f"{cls.__name__} at byte {error.args[0]} of {len(data)}"
         return ElementLimitError(f"{place}: more than {limit} elements (max_elements)")
+    if isinstance(error, _Unlocated):
+        return DecodeError(f"{len(data)} bytes are not a valid {cls.__name__} ({error}); its parse() names the field")
     found = explain_bytes(data, cls, DEPTH)
     if found is None:
         # The bytes are valid, and a hook of the class has failed.

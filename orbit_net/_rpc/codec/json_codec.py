@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from codecs import BOM_UTF8
+from contextlib import contextmanager
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,17 +16,21 @@ from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
 from orbit_net._rpc.codec.json_reader import from_loaded, load_json
-from orbit_net._rpc.codec.json_values import elements_left
+from orbit_net._rpc.codec.json_values import blocks_left, elements_left, weigh
 from orbit_net._rpc.codec.json_writer import dict_writer
+from orbit_net._rpc.codec.runtime import Blocks
 from orbit_net.errors import DecodeError, MessageTypeError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
+    from contextvars import ContextVar
 
 
 _SHOWN: Final = 512
 """Characters of a parser's error that go into a status. It may quote the input."""
+_TIME: Final = len('"1s",')
+"""Bytes of the shortest time in a list. Ordinary data has no more times and paths of field masks than fit by that."""
 _is_compilable: Final = lru_cache(maxsize=4_096)(is_compilable)
 
 dump_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False, ensure_ascii=False).encode
@@ -41,16 +46,23 @@ class WebJsonCodec:
     """Reads and writes ProtoJSON. Unknown fields are ignored, as in the binary format, so that schemas can evolve.
 
     ``max_elements`` bounds the values of one message, and with that the CPU time of decoding it. With ``strict``, an
-    unknown field or enum name is an error.
+    unknown field or enum name is an error. ``by_memory`` allows more values, within a budget of :class:`Blocks`.
     """
 
     __content_subtype__ = "json"
 
     def __init__(
-        self, max_elements: int, *, defaults: bool = False, proto_names: bool = False, strict: bool = False
+        self,
+        max_elements: int,
+        *,
+        defaults: bool = False,
+        proto_names: bool = False,
+        strict: bool = False,
+        by_memory: bool = False,
     ) -> None:
         self.proto_names = proto_names
         self._strict = strict
+        self._by_memory = by_memory
         self._options = {"defaults": defaults, "proto_names": proto_names}
         self._max_elements = max_elements
         self._writers: dict[Any, Callable[[Any], Any]] = {}
@@ -77,25 +89,35 @@ class WebJsonCodec:
         Raises :class:`ElementLimitError`, or for invalid input a GRPCError with INVALID_ARGUMENT: people write JSON by
         hand, and their errors must not look like failures of the server.
         """
-        limit, token = self._max_elements, None
-        if len(data) > limit:
+        limit = self._max_elements
+        if len(data) <= limit:
+            return self._decode(data, message_type, amend)
+        try:
             if (count := _values(data, limit)) > limit:
                 raise ElementLimitError(f"the JSON has more than {limit} elements")
-            token = elements_left.set(limit - count)
+            with _setting(elements_left, limit - count):
+                return self._decode(data, message_type, amend)
+        except ElementLimitError:
+            if not self._by_memory:
+                raise
+        with _setting(blocks_left, Blocks(len(data), limit)), _setting(elements_left, max(limit, len(data) // _TIME)):
+            weigh(_count(data))
+            return self._decode(data, message_type, amend, weighed=True)
+
+    def _decode(self, data: bytes, message_type: Any, amend: Callable[[Any], Any] | None, weighed: bool = False) -> Any:
         try:
             value = load_json(message_type, data.removeprefix(BOM_UTF8).decode())
             if amend is not None:
                 value = amend(value)
-            return from_loaded(message_type, value, foreign=not _is_compilable(message_type), strict=self._strict)
+            return from_loaded(
+                message_type, value, foreign=not _is_compilable(message_type), strict=self._strict, weighed=weighed
+            )
         except ElementLimitError:
             raise
         except UnicodeDecodeError as error:
             raise self._invalid(f"the JSON is not UTF-8 at byte {error.start}") from error
         except DecodeError as error:
             raise self._invalid(str(error) if data else "it is empty; the JSON of an empty message is {}") from error
-        finally:
-            if token is not None:
-                elements_left.reset(token)
 
     def _invalid(self, text: str) -> Exception:
         return GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {_shortened(text)}")
@@ -111,14 +133,15 @@ class JsonCodec:
     """A codec that sends messages as ProtoJSON, for a channel of any protocol. Unknown fields are ignored.
 
     It works with the classes of betterproto2, google.protobuf and protobuf-py. A message with more than
-    ``max_elements`` values fails its call with RESOURCE_EXHAUSTED, which bounds the CPU time of decoding.
+    ``max_elements`` values fails its call with RESOURCE_EXHAUSTED, which bounds the CPU time of decoding. By default,
+    only a message that expands far beyond ordinary data does, as with :class:`Codec`.
     """
 
     __content_subtype__ = "json"
 
-    def __init__(self, *, max_elements: int = 100_000) -> None:
-        whole("max_elements", max_elements, 1)
-        self._codec = _ReplyJsonCodec(max_elements)
+    def __init__(self, *, max_elements: int | None = None) -> None:
+        whole("max_elements", max_elements, 1, optional=True)
+        self._codec = _ReplyJsonCodec(max_elements or 100_000, by_memory=max_elements is None)
 
     def encode(self, message: Any, message_type: Any) -> bytes:
         """Return the JSON of ``message``. Raises :class:`~orbit_net.errors.EncodeError`."""
@@ -127,6 +150,15 @@ class JsonCodec:
     def decode(self, data: bytes, message_type: Any) -> Any:
         """Return a new ``message_type`` read from ``data``. Raises :class:`~orbit_net.errors.DecodeError`."""
         return self._codec.decode(data, message_type)
+
+
+@contextmanager
+def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
 
 
 def _shortened(text: str) -> str:

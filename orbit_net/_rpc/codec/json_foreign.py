@@ -20,6 +20,9 @@ from orbit_net._rpc.codec.pool import SPECIAL
 
 _SPECIAL: Final = {f"google.protobuf.{name}": name for name in SPECIAL}
 _NULLABLE: Final = ("google.protobuf.Value", "google.protobuf.NullValue")
+_DYNAMIC: Final = ("Struct", "Value", "ListValue", "Any")
+_BLOCKS: Final = 8
+"""The memory of a message of pure-Python protobuf, in blocks of 64 bytes."""
 _VALUE_FIELDS: Final = (
     (type(None), "null_value"),
     (bool, "bool_value"),
@@ -50,7 +53,11 @@ def read_foreign(cls: Any, value: Any, depth: int, *, ignore_unknown: bool) -> A
 
 
 def _count_masks(described: Any, value: Any) -> None:
-    """Count the paths of each FieldMask in the JSON of a protobuf-py type against the element limit."""
+    """Count the messages and the paths of each FieldMask in the JSON of a protobuf-py type against the limits."""
+    if hasattr(described, "fields") and json_values.blocks_left.get() is not None:
+        json_values.weigh(_BLOCKS + len(described.fields) // 8)
+        if isinstance(value, dict) and _SPECIAL.get(described.type_name) in _DYNAMIC:
+            value = list(value.values())
     if isinstance(value, list):
         for each in value:
             _count_masks(described, each)
@@ -69,6 +76,7 @@ def _count_masks(described: Any, value: Any) -> None:
 def _fill(message: Any, value: Any, depth: int, lenient: bool) -> None:
     if depth <= 0:
         raise Invalid("nested too deeply")
+    json_values.weigh(_BLOCKS)
     described = message.DESCRIPTOR
     name = _SPECIAL.get(described.full_name)
     if name is None or (name == "FieldMask" and isinstance(value, Mapping)):

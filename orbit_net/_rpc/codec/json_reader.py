@@ -17,7 +17,7 @@ from betterproto2.casing import safe_snake_case
 from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import compile_function, encoder_of, variant_of
-from orbit_net._rpc.codec.decoder import default_of, is_plain
+from orbit_net._rpc.codec.decoder import blocks_of, default_of, is_plain
 from orbit_net._rpc.codec.failures import JsonSyntaxError, ParseError, UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
 from orbit_net._rpc.codec.foreign import foreign_name
@@ -26,7 +26,7 @@ from orbit_net._rpc.codec.json_foreign import is_special, read_foreign
 from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
 from orbit_net._rpc.codec.oneofs import assignment
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
-from orbit_net._rpc.codec.runtime import Members
+from orbit_net._rpc.codec.runtime import UNNAMED_BLOCKS, Members
 from orbit_net._rpc.codec.source import Source
 from orbit_net._rpc.codec.times import duration_parts, duration_value, timestamp_parts, timestamp_value
 from orbit_net.errors import CodecError
@@ -47,6 +47,7 @@ class _Options(NamedTuple):
 
     ignore_unknown: bool
     python: bool
+    weighed: bool = False
 
 
 _STRICT: Final = _Options(ignore_unknown=False, python=False)
@@ -63,9 +64,10 @@ def from_json(cls: Any, text: str | bytes, *, ignore_unknown: bool = False) -> A
     return _read(cls, load_json(cls, text), _LENIENT if ignore_unknown else _STRICT)
 
 
-def from_loaded(cls: Any, value: Any, *, foreign: bool, strict: bool) -> Any:
+def from_loaded(cls: Any, value: Any, *, foreign: bool, strict: bool, weighed: bool = False) -> Any:
     """Return the message of a value from :func:`load_json`. Raises :class:`DecodeError` with the path of the field."""
-    return _read(cls, value, _STRICT if strict else _LENIENT, foreign=foreign)
+    options = _STRICT if strict else _LENIENT
+    return _read(cls, value, options._replace(weighed=True) if weighed else options, foreign=foreign)
 
 
 def load_json(cls: Any, text: str | bytes) -> Any:
@@ -116,7 +118,17 @@ def _read(cls: Any, value: Any, options: _Options, *, foreign: bool = False) -> 
 
 
 def _reader_of(cls: Any, options: _Options) -> Read:
-    return variant_of(cls, _make_reader, options)
+    return variant_of(cls, _make_weighing_reader if options.weighed else _make_reader, options)
+
+
+def _make_weighing_reader(cls: Any, options: _Options) -> Read:
+    read, blocks = _make_reader(cls, options), blocks_of(fields_of(cls)) + 2  # and its parsed object
+
+    def weighing(value: Any, depth: int) -> Any:
+        json_values.weigh(blocks)
+        return read(value, depth)
+
+    return weighing
 
 
 def _make_reader(cls: Any, options: _Options) -> Read:
@@ -328,6 +340,8 @@ def _read_enum(kind: Kind, names: dict[Any, int], members: Members, options: _Op
         return members[names[value]]
     if not isinstance(value, str) or value.lstrip("-").isdigit():
         number = read_scalar("enum", False, value)
+        if number not in members:
+            json_values.weigh(UNNAMED_BLOCKS)
         if number in members or not kind.closed:
             return members[number]
     if options.ignore_unknown:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError
 from orbit_net._rpc.codec.fields import LARGEST_FLOAT, RANGES, camel_case
-from orbit_net._rpc.codec.runtime import Broken, boolean, octets
+from orbit_net._rpc.codec.runtime import Blocks, Broken, boolean, octets, spend
 from orbit_net._rpc.codec.times import InvalidTime, duration_value, timestamp_parts, timestamp_value
 
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d{1,9})?", re.ASCII)
@@ -31,6 +31,8 @@ _MASK_ELEMENT: Final = 16
 
 elements_left: Final[ContextVar[int | None]] = ContextVar("orbit_net_json_elements", default=None)
 """The remaining element budget of the message being read, for the fields that JSON packs into strings."""
+blocks_left: Final[ContextVar[Blocks | None]] = ContextVar("orbit_net_json_blocks", default=None)
+"""The budget of memory of the message being read, if it has exceeded the default limit on elements."""
 
 
 class Invalid(Exception):
@@ -52,6 +54,12 @@ def unexpected(expected: str, value: Any) -> Invalid:
 
 
 # --- reading ---------------------------------------------------------------------------------------
+
+
+def weigh(blocks: int) -> None:
+    """Take ``blocks`` from the budget of memory, if there is one. Raises :class:`ElementLimitError`."""
+    if (left := blocks_left.get()) is not None and not spend(left, blocks):
+        raise ElementLimitError("the JSON has too many elements for its size")
 
 
 def _spend(elements: int) -> None:

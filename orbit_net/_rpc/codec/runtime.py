@@ -25,6 +25,7 @@ __all__ = [
     "FIRST",
     "ZERO",
     "ZIGZAG",
+    "Blocks",
     "Broken",
     "Members",
     "Pieces",
@@ -92,6 +93,9 @@ FIELDS_AN_ELEMENT: Final = 16
 budget: Final = partial(repeat, True)
 """Return a budget of that many elements. It is an iterator, which counts faster than arithmetic does."""
 
+UNNAMED_BLOCKS: Final = 8
+"""The :class:`Blocks` of an enum value without a name, which is a new object with a dictionary."""
+
 _FIVE: Final = Struct("5B").pack
 _SIX: Final = Struct("6B").unpack_from
 _SECOND: Final = timedelta(seconds=1)
@@ -126,6 +130,18 @@ class Members(dict[int, Any]):
         made = enum._missing_(number) if self._is_open else None
         # Not kept: a peer that sends ever new numbers would fill the table.
         return enum(number) if made is None else made
+
+
+class Blocks(list[Any]):
+    """A decoder's state whose budget is memory, in blocks of 64 bytes: one for a field, and more for a message.
+
+    The default codecs accept a message that fits either this budget or that of elements. Ordinary data takes less than
+    a block per byte, and a list of empty messages takes more.
+    """
+
+    def __init__(self, size: int, max_elements: int) -> None:
+        # The second term admits sparse rows of a wide class.
+        super().__init__([budget(min(size + 10 * max_elements, sys.maxsize))])
 
 
 class Pieces(list[bytes]):

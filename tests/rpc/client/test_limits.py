@@ -30,14 +30,8 @@ async def mirrored(count, **options):
 
 
 @pytest.mark.slow
-async def test_decoder_element_limit_scales_with_max_receive_message():
-    client = {"settings": ChannelSettings(max_receive_message=8 << 20)}
-    server = {"server_settings": ServerSettings(max_receive_message=8 << 20)}
-    assert await mirrored(110_000, **client, **server) == 110_000
-    for raised_on_one_side, what in ((client, "request"), (server, "reply")):
-        with pytest.raises(RpcError, match=f"{what}.* more than 100000 elements.*max_receive_message") as raised:
-            await mirrored(110_000, **raised_on_one_side)
-        assert raised.value.status is Status.RESOURCE_EXHAUSTED
+async def test_default_client_and_server_accept_many_short_strings():
+    assert await mirrored(110_000) == 110_000
 
 
 async def test_explicit_max_elements_is_not_raised_by_the_message_size_limit():

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.stress
 
 SIZE = 4 * 2**20
 REFUSED = 3.0
-"""Seconds for 4 MiB at the default limit; 0.14 s for the worst here."""
+"""Seconds for 4 MiB at a limit of 100,000 elements; 0.14 s for the worst here."""
 LINEAR = 5.0
 """Seconds without a limit on elements, for input that takes 0.25 s here."""
 
@@ -65,7 +65,7 @@ def spent(codec, data, cls):
     ],
 )
 def test_input_over_the_element_limit_is_rejected_quickly(data, cls):
-    seconds, outcome = spent(Codec(), data, cls)
+    seconds, outcome = spent(Codec(max_elements=100_000), data, cls)
     assert outcome is not None
     assert "more than 100000 elements" in outcome
     assert within(seconds, REFUSED)
@@ -83,7 +83,7 @@ def test_input_over_the_element_limit_is_rejected_quickly(data, cls):
     ],
 )
 def test_bulk_decoded_values_pass_the_element_limit_and_decode_quickly(data, cls):
-    seconds, outcome = spent(Codec(), data, cls)
+    seconds, outcome = spent(Codec(max_elements=100_000), data, cls)
     assert outcome is None
     assert within(seconds, REFUSED)
 

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl
 
 from grpclib.const import Cardinality
 
-from orbit_net._rpc.codec.codec import default_codec
+from orbit_net._rpc.codec.codec import default_codec, has_default_limit
 from orbit_net._rpc.codec.json_codec import WebJsonCodec, dump_json, has_json
 from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY
 from orbit_net._rpc.http2.metadata import check_binary
@@ -129,6 +129,7 @@ class Dispatcher:
             elements = getattr(context.codec, "max_elements", None)
             self.json = codecs["json"] = WebJsonCodec(
                 elements or default_codec(self._limits.receive_limit).max_elements,
+                by_memory=not elements or has_default_limit(context.codec),
                 defaults=settings.json_defaults,
                 proto_names=settings.json_proto_names,
                 strict=settings.json_strict,
