@@ -82,9 +82,12 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
         cases: Cases = {}
         for field in fields:
             _add_cases(source, cases, field, fields, local, counted=counted)
+        if counted:
+            source.line(f"spare = {len(fields)}")
+            _weigh_repetitions(source, cases, [one.tag(2) for one in fields if one.repeated and one.kind.packable])
         read_in_order(source, fields, cases, counted=counted, needs_start=False)
         if counted:
-            _weigh_repetitions(source, fields, cases)
+            _weigh_repetitions(source, cases, [one.tag() for one in fields if not (one.repeated or one.key)])
 
         def keep() -> None:
             if counted:
@@ -193,18 +196,14 @@ def _weigh(source: Source, blocks: int | str, condition: str = "") -> None:
             source.line(f"if not spend(state, {blocks}): raise TooMany(position)")
 
 
-def _weigh_repetitions(source: Source, fields: list[Field], cases: Cases) -> None:
+def _weigh_repetitions(source: Source, cases: Cases, tags: list[int]) -> None:
     """Extend the cases of singular and packed fields, of which an encoder writes each at most once."""
 
     def case(read: Callable[[], None]) -> None:
         _weigh(source, _UNUSUAL, "(spare := spare - 1) < 0 and ")
         read()
 
-    source.line(f"spare = {len(fields)}")
-    for field in fields:
-        if field.key is None and (not field.repeated or field.kind.packable):
-            tag = field.tag(2 if field.repeated else None)
-            cases[tag] = partial(case, cases[tag])
+    cases.update({tag: partial(case, cases[tag]) for tag in tags})
 
 
 def _search(source: Source, cases: list[tuple[int, Callable[[], None]]], unknown: Callable[[], None]) -> None:
