@@ -17,7 +17,9 @@ DIRECTORY: Final = 0o700
 FILE: Final = 0o600
 
 
-def warn_of_readers(path: str | os.PathLike[str], what: str, log: logging.Logger) -> None:
+def warn_of_readers(
+    path: str | os.PathLike[str], what: str, log: logging.Logger, status: os.stat_result | None = None
+) -> None:
     """Log a warning, once per path and mode, if users other than the owner can access a file or directory.
 
     Group access is allowed if root is the owner, which is how keys are shared with services (PostgreSQL has the same
@@ -26,7 +28,7 @@ def warn_of_readers(path: str | os.PathLike[str], what: str, log: logging.Logger
     if WINDOWS:
         return
     try:
-        status = os.stat(path)
+        status = status or os.stat(path)
     except OSError:
         return
     others = stat.S_IRWXO if status.st_uid == 0 else stat.S_IRWXO | stat.S_IRWXG

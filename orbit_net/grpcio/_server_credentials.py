@@ -45,6 +45,8 @@ _SHORT_NAMES: Final = {
 class _Tls(Credentials):
     """TLS with one or more certificates, chosen by SNI, which ``fetch`` may replace before each handshake."""
 
+    _provider_blocks = False
+
     def __init__(self, materials: Materials, fetch: Callable[[], Any] | None, require_client_auth: bool) -> None:
         self._materials = materials
         self._fetch: Callable[[], Any] | None = None

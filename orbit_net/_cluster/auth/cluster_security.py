@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from secrets import token_bytes
+from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 from urllib.parse import quote
 
@@ -164,7 +165,7 @@ def tls_of(security: ClusterSecurity | None, tls: Tls | None) -> Tls | TlsConfig
     instance("security", security, ClusterSecurity)
     if security is None:
         return tls
-    if isinstance(tls, TlsConfig):
+    if isinstance(tls, (TlsConfig, SSLContext)):
         raise ConfigurationError("pass tls or security, not both; use ClusterSecurity(tls=...)")
     return security.tls if tls is None else tls
 

@@ -12,6 +12,7 @@ from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
+    from ssl import SSLContext
     from uuid import UUID
 
     from orbit_net._base.validation import Timeout
@@ -99,7 +100,7 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
 def connect(
     targets: str | Sequence[str],
     *,
-    tls: TlsConfig | None = None,
+    tls: TlsConfig | SSLContext | None = None,
     security: ClusterSecurity | None = None,
     interceptors: Sequence[Interceptor[OutgoingCall]] = (),
     settings: LinkSettings | None = None,

@@ -25,6 +25,7 @@ from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
+    from ssl import SSLContext
     from uuid import UUID
 
     from orbit_net._base.aio.tasks import TaskOwner
@@ -208,7 +209,7 @@ class ClusterClient(Openable):
 def connect(
     targets: str | Sequence[str],
     *,
-    tls: TlsConfig | None = None,
+    tls: TlsConfig | SSLContext | None = None,
     security: ClusterSecurity | None = None,
     interceptors: Sequence[Interceptor[OutgoingCall]] = (),
     settings: LinkSettings | None = None,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from dataclasses import replace
 from functools import partial
 from random import Random, SystemRandom
@@ -44,6 +45,7 @@ from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
+    from ssl import SSLContext
 
     from anyio.abc import ByteStream
     from grpclib.const import Cardinality
@@ -112,7 +114,10 @@ def chosen_resolver(
 
 
 def chosen_credentials(
-    target: str, tls: TlsConfig | Credentials | None, pool: SubchannelPool | None, web: WebEndpoint | None = None
+    target: str,
+    tls: TlsConfig | SSLContext | Credentials | None,
+    pool: SubchannelPool | None,
+    web: WebEndpoint | None = None,
 ) -> Credentials | None:
     """Return the TLS credentials for a channel to ``target``, or None for plaintext.
 
@@ -120,15 +125,14 @@ def chosen_credentials(
     """
     if (tls is None and tls_for(target, None) is None) or (web is not None and web.uses_fetch):
         return None
-    from orbit_net._rpc.transport.credentials import Credentials, WebCredentials  # noqa: PLC0415 - only for TLS
+    from orbit_net._rpc.transport.credentials import Credentials, credentials_of  # noqa: PLC0415 - only for TLS
 
-    if not isinstance(tls, Credentials):
-        instance("tls", tls, TlsConfig)
-    chosen: TlsConfig | Credentials | None = tls_for(target, tls)
+    chosen: TlsConfig | SSLContext | Credentials | None = tls_for(target, tls)
     if chosen is None or isinstance(chosen, Credentials):
         return chosen
-    kind = WebCredentials if web is not None and web.protocol.http_version is None else Credentials
-    return kind.for_client(chosen) if pool is None else pool.credentials(chosen)
+    if pool is not None and isinstance(chosen, Hashable):
+        return pool.credentials(chosen)
+    return credentials_of(chosen, web=web is not None and web.protocol.http_version is None)
 
 
 def transport_for(
@@ -211,7 +215,8 @@ class Channel(compat.CallMaker, Openable):
         codec: Encodes and decodes messages. The default handles protobuf messages.
         status_details_codec: Decodes ``grpc-status-details-bin``, as in grpclib. By default details stay bytes.
         settings: Message limits, timeouts, keepalive and flow control.
-        tls: Enables TLS. Pass :class:`~orbit_net.net.Credentials` to share loaded files between channels.
+        tls: Enables TLS. An :class:`ssl.SSLContext` is used as it is, except that its ALPN protocols are set.
+            Pass :class:`~orbit_net.net.Credentials` to share loaded files between channels.
         service_config: Per-method retries, timeouts and size limits, as a :class:`ServiceConfig` or gRPC's JSON.
         interceptors: Run when each call is opened, the first outermost. See :mod:`orbit_net.interceptor`.
         proxy: ``http://[user:password@]host[:port]`` of an HTTP CONNECT proxy, or None for no proxy. By default
@@ -254,7 +259,7 @@ class Channel(compat.CallMaker, Openable):
         codec: AnyCodec | None = None,
         status_details_codec: Any = None,
         settings: ChannelSettings | None = None,
-        tls: TlsConfig | Credentials | None = None,
+        tls: TlsConfig | SSLContext | Credentials | None = None,
         service_config: ServiceConfig | str | Mapping[str, Any] | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         proxy: str | None = ENVIRONMENT,
@@ -350,6 +355,11 @@ class Channel(compat.CallMaker, Openable):
         )
 
     # --- lifecycle -------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> Self:
+        if self.tls is not None:
+            await self.tls._ready()  # noqa: SLF001 - so that the first call's deadline does not include it
+        return await super().__aenter__()
 
     async def open(self) -> Self:
         """Open the channel without connecting. Raises :class:`ConfigurationError` if it was opened before."""

@@ -5,16 +5,16 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._base.validation import instance
 from orbit_net._rpc.client.channel import Channel
 from orbit_net._rpc.client.interceptors import OutgoingCall
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.interceptor import compose
-from orbit_net._rpc.transport.credentials import Credentials
+from orbit_net._rpc.transport.credentials import Credentials, credentials_of
 from orbit_net._rpc.transport.tls import TlsConfig, tls_for
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
+    from ssl import SSLContext
 
     from anyio.abc import ByteStream
 
@@ -33,14 +33,13 @@ class ChannelFactory:
     def __init__(
         self,
         *,
-        tls: TlsConfig | None = None,
+        tls: TlsConfig | SSLContext | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         connector: Callable[[str], Awaitable[ByteStream]] | None = None,
         **options: Any,
     ) -> None:
-        instance("tls", tls, TlsConfig)
         compose(interceptors, OutgoingCall.send)
-        self._credentials = None if tls is None else Credentials.for_client(tls)
+        self._credentials = None if tls is None else credentials_of(tls)
         self._public: Credentials | None = None
         self.interceptors = interceptors
         self._connector = connector

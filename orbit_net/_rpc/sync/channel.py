@@ -16,6 +16,7 @@ from orbit_net._rpc.transport.proxy import ENVIRONMENT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from ssl import SSLContext
 
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net._rpc.client.config.service_config import ServiceConfig
@@ -58,7 +59,7 @@ class Channel(BlockingResource[AsyncChannel]):
         codec: AnyCodec | None = None,
         status_details_codec: Any = None,
         settings: ChannelSettings | None = None,
-        tls: TlsConfig | Credentials | None = None,
+        tls: TlsConfig | SSLContext | Credentials | None = None,
         service_config: ServiceConfig | str | Mapping[str, Any] | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         proxy: str | None = ENVIRONMENT,

@@ -6,21 +6,26 @@ import errno
 import logging
 import os
 import ssl
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self
 
 import anyio
 from anyio.streams.tls import TLSAttribute
 
+from orbit_net._base.aio.backend import any_loop_runs
 from orbit_net._base.aio.threads import run_apart, run_blocking
 from orbit_net._base.fork import reset_in_child
+from orbit_net._base.lru import BoundedDict
 from orbit_net._base.permissions import warn_of_readers
 from orbit_net._base.public import set_module
 from orbit_net._base.text_files import encoding_of
+from orbit_net._base.validation import instance
 from orbit_net._rpc.transport.memory_file import memory_file
-from orbit_net._rpc.transport.tls import TlsMaterial, file_of, host_of
+from orbit_net._rpc.transport.roots import Roots, openssl_paths, shared_contexts, version_of
+from orbit_net._rpc.transport.tls import TlsConfig, TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.tls_stream import TlsStream
 from orbit_net.errors import ConfigurationError, ConnectError
 
@@ -30,7 +35,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._rpc.transport.tls import File, Pem, TlsConfig
+    from orbit_net._rpc.transport.tls import File, Pem
 
 _log: Final = logging.getLogger("orbit_net.net")
 
@@ -44,23 +49,19 @@ _MINIMUM: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 _VERIFY: Final = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
 
 Signature = tuple[tuple[int, int, int, int] | None, ...]
+Seen = dict[object, os.stat_result]
+"""The status of each file when it was read."""
+_LOAD_TIMEOUT: Final = 60.0
+"""Seconds that a thread waits for another that is loading the same credentials."""
 
 
 def signature(config: TlsConfig) -> Signature:
     """Return each file's device, inode, size and mtime (None if it is missing), to detect changes."""
-    return tuple(map(_stat, config.files))
+    return tuple(map(version_of, config.files))
 
 
-def _stat(file: File) -> tuple[int, int, int, int] | None:
-    try:
-        status = os.stat(file)
-    except OSError:
-        return None
-    return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns
-
-
-def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
-    """Build an SSL context. Raises :class:`ConfigurationError` for missing, unreadable or mismatched files."""
+def build_context(config: TlsConfig, *, server: bool, seen: Seen | None = None) -> ssl.SSLContext:
+    """Build an SSL context; a client's still lacks its roots. Raises :class:`ConfigurationError` for unusable files."""
     if not ssl.HAS_NEVER_CHECK_COMMON_NAME:  # Pyodide's ssl module is a stub
         raise ConfigurationError("TLS is not available: this Python's ssl module is a stub, as in a browser")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
@@ -73,7 +74,7 @@ def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
     # Any trusted certificate ends a chain, not only a self-signed one (RFC 5280 §6.1.1), as in grpcio and Go.
     context.verify_flags |= _PARTIAL_CHAIN
     if config.certificate is not None:
-        _load_pair(context, config)
+        _load_pair(context, config, seen)
     elif server:
         raise ConfigurationError("a server with TLS needs a certificate")
     if server:
@@ -86,19 +87,16 @@ def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
                 f"client_verification is {config.client_verification!r}: "
                 "it needs the ca that signs trusted client certificates"
             )
-    if config.ca is None:
-        _load_default_roots(context)
-    else:
-        _trust(context, _read(config.ca, "ca"), _name(config.ca))
+        _roots_of(config, seen).load(context)
     return context
 
 
-def _load_pair(context: ssl.SSLContext, config: TlsConfig) -> None:
+def _load_pair(context: ssl.SSLContext, config: TlsConfig, seen: Seen | None) -> None:
     assert config.certificate is not None
     certificate = config.certificate
     key = certificate if config.private_key in (None, "") else config.private_key
     assert key is not None
-    chain, secret = _read(certificate, "certificate"), _read(key, "private key")
+    chain, secret = _read(certificate, "certificate", seen), _read(key, "private key", seen)
     if b"-----BEGIN CERTIFICATE-----" not in _narrow(chain):
         raise ConfigurationError(f"the certificate {_name(certificate)} holds no PEM certificate")
     if b"PRIVATE KEY-----" not in _narrow(secret):
@@ -128,32 +126,18 @@ def _describe_pair(error: ssl.SSLError, certificate: Pem, key: Pem, password: st
     return f"{files}{', or the password is wrong' if password is not None else ''}{reason}"
 
 
-def _load_default_roots(context: ssl.SSLContext) -> None:
-    if roots := os.environ.get(_ROOTS):
+def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
+    if config.ca is not None:
+        return Roots(_narrow(_read(config.ca, "ca", seen)), _name(config.ca))
+    if file := os.environ.get(_ROOTS):
         try:
-            content = _read(roots, "file")
+            content = _read(file, "file", None)
         except ConfigurationError as error:  # grpcio falls back too
             _log.warning("ignoring %s and trusting the system's roots: %s", _ROOTS, error)
         else:
-            _trust(context, content, f"{_name(roots)} of {_ROOTS}")
             # It replaces the system's roots, but not those that OpenSSL's own variables name.
-            for file, folder in ((os.environ.get("SSL_CERT_FILE"), None), (None, os.environ.get("SSL_CERT_DIR"))):
-                if file or folder:
-                    with suppress(OSError):  # OpenSSL ignores unusable ones too
-                        context.load_verify_locations(file, folder)
-            return
-    context.load_default_certs(ssl.Purpose.SERVER_AUTH)
-
-
-def _trust(context: ssl.SSLContext, content: bytes, where: str) -> None:
-    content = _narrow(content)
-    if b"-----BEGIN CERTIFICATE-----" not in content:
-        raise ConfigurationError(f"the ca {where} holds no PEM certificate")
-    try:
-        # OpenSSL takes ASCII only, and what people write around the certificates may be in any language.
-        context.load_verify_locations(cadata=content.decode("utf-8", "replace").encode("ascii", "ignore").decode())
-    except (ssl.SSLError, ValueError) as error:
-        raise ConfigurationError(f"the ca {where} is broken: {error}") from error
+            return Roots(_narrow(content), f"{_name(file)} of {_ROOTS}", openssl_paths())
+    return Roots(None, "of the system", openssl_paths())
 
 
 def _name(source: Pem) -> str:
@@ -172,13 +156,15 @@ def _narrow(content: bytes) -> bytes:
     return content.decode("utf-16", "replace").encode() if encoding_of(content) == "utf-16" else content
 
 
-def _read(source: Pem, what: str) -> bytes:
+def _read(source: Pem, what: str, seen: Seen | None) -> bytes:
     if isinstance(source, bytes):
         return source
     if file_of(source) is None:
         return os.fspath(source).encode(errors="replace")
     try:
-        with open(source, "rb") as opened:
+        with open(source, "rb", buffering=0) as opened:
+            if seen is not None:
+                seen[source] = os.fstat(opened.fileno())
             return opened.read()
     except OSError as error:
         raise ConfigurationError(f"the {what} {_name(source)} cannot be read: {error.strerror or error}") from error
@@ -189,7 +175,8 @@ class Credentials:
     """The loaded certificates of a :class:`TlsConfig`, for a client or a server. Performs TLS handshakes.
 
     A reload replaces the :class:`ssl.SSLContext` atomically, so a handshake never mixes old and new files. Raises
-    :class:`ConfigurationError` if the files are unusable.
+    :class:`ConfigurationError` if the files are unusable. If they are created on an event loop, a bundle of roots is
+    loaded and the provider is called later, in a thread.
     """
 
     needs_alpn: ClassVar[bool] = True
@@ -198,6 +185,8 @@ class Credentials:
     """The ALPN protocols, in order of preference."""
     _owns_context: ClassVar[bool] = True
     """Whether ``_build`` returns a new context, which may be changed."""
+    _provider_blocks: ClassVar[bool] = True
+    """Whether the first call of the provider may block."""
 
     def __init__(self, config: TlsConfig, *, server: bool) -> None:
         self.config = config
@@ -208,7 +197,57 @@ class Credentials:
         self._new_lock()
         reset_in_child(self, Credentials._new_lock)
         self._watched = anyio.Lock()
-        self.reload()
+        self._seen: Seen = BoundedDict(16)  # a provider may name ever new files
+        self._pending: Callable[[], ssl.SSLContext] | None = None
+        """The rest of the first load, which is too slow for the event loop."""
+        self._loaded: object = None
+        self._context: ssl.SSLContext
+        if not any_loop_runs() or not self._provider_blocks:
+            self.reload()
+        elif config.provider is not None:
+            self._pending = self._load
+        else:
+            # The named files are read now: a wrong path must fail here, and a temporary file may be gone later.
+            self._context = self._build()
+            if (roots := self._roots()) and roots.is_bundle:
+                self._pending = partial(self._with_roots, self._context, roots)
+            else:
+                self._with_roots(self._context, roots)
+            self._loaded = config, tuple(version_of(self._seen[file]) for file in self._used().files)
+
+    def _used(self) -> TlsConfig:
+        """Return the current configuration, without what is never read."""
+        config = self._current
+        ca = None if self._server and config.client_verification == "none" else config.ca
+        return replace(config, ca=ca, private_key=config.private_key or None)
+
+    def _roots(self) -> Roots | None:
+        return _roots_of(self._current, self._seen) if self._owns_context and not self._server else None
+
+    def _with_roots(self, context: ssl.SSLContext, roots: Roots | None, variant: object = None) -> ssl.SSLContext:
+        # A context with a private key is not shared: the cache would keep the key.
+        if roots and roots.is_bundle and self._current.certificate is None:
+            return shared_contexts.get(roots, context, (type(self), self.config.minimum_version, variant))
+        return roots.load(context) if roots else context
+
+    def _load(self) -> ssl.SSLContext:
+        seen = self._fingerprint()
+        context, self._loaded = self._with_roots(self._build(), self._roots()), seen
+        return context
+
+    def _finish(self) -> None:
+        if not self._loading.acquire(timeout=_LOAD_TIMEOUT):
+            raise ConfigurationError("loading the TLS certificates timed out: their provider or the disk is blocked")
+        try:
+            if self._pending is not None:
+                self._context, self._pending = self._pending(), None
+        finally:
+            self._loading.release()
+
+    async def _ready(self) -> None:
+        """Finish the first load in a thread. Raises :class:`ConfigurationError`, and may then be repeated."""
+        if self._pending is not None:
+            await run_apart(self._finish)
 
     def _new_lock(self) -> None:
         self._loading = Lock()
@@ -224,9 +263,7 @@ class Credentials:
         Raises :class:`ConfigurationError` if the new certificates are unusable, and keeps the old ones.
         """
         with self._loading:
-            seen = self._fingerprint()
-            self._context = self._build()
-            self._loaded = seen
+            self._context, self._pending = self._load(), None
 
     async def watch(self) -> None:
         """Reload the TLS certificates when they change, checking every ``poll_interval`` seconds until cancelled.
@@ -243,6 +280,10 @@ class Credentials:
                     await run_blocking(self._poll)
 
     async def _before_handshake(self) -> None:
+        try:
+            await self._ready()
+        except ConfigurationError as error:
+            raise ConnectError(f"failed to load the TLS certificates: {error}") from error
         if self.config.poll_interval == 0:
             await run_blocking(self._poll)
 
@@ -254,7 +295,8 @@ class Credentials:
         try:
             seen = self._fingerprint()
             if seen != self._loaded:
-                self._context, self._loaded = self._build(), seen
+                self._context, self._loaded = self._with_roots(self._build(), self._roots()), seen
+                self._pending = None
                 _log.info("reloaded TLS certificates for new handshakes: %r", self._current)
             self._last_error = None
         except ConfigurationError as error:
@@ -287,16 +329,19 @@ class Credentials:
             elif material is not None:
                 kind = type(material).__name__
                 raise ConfigurationError(f"the certificate provider returned a {kind}, not a TlsMaterial or None")
-        return self._current, signature(self._current)
+        return self._current, signature(self._used())
 
     def _build(self) -> ssl.SSLContext:
         config = self._current
-        context = build_context(config, server=self._server)
+        context = build_context(config, server=self._server, seen=self._seen)
         context.set_alpn_protocols(self._protocols)
         key = file_of(config.private_key or config.certificate)
         if key is not None:
-            warn_of_readers(key, "the private key", _log)
+            warn_of_readers(key, "the private key", _log, self._seen[key])
         return context
+
+    def _offer(self, alpn: tuple[str, ...]) -> None:
+        """Prepare the context for a handshake with these protocols, if it was not built for them."""
 
     async def accept(self, transport: ByteStream) -> TlsStream:
         """Perform the server's TLS handshake. Raises :class:`ConnectError` with the check that failed.
@@ -308,6 +353,7 @@ class Credentials:
         except BaseException:
             await anyio.aclose_forcefully(transport)
             raise
+        self._offer(self._protocols)
         stream = TlsStream(transport, self._context, host=None, needs_alpn=self.needs_alpn, protocols=self._protocols)
         await stream.handshake()
         return stream
@@ -326,6 +372,7 @@ class Credentials:
         if own_check or (alpn != self._protocols and self._owns_context):
             context = await self._variant(target, alpn, check_name=not own_check)
         transport = await connector()
+        self._offer(alpn)
         stream = TlsStream(
             transport,
             context,
@@ -348,15 +395,20 @@ class Credentials:
         """Return a copy of the shared context that offers ``alpn``, and may leave the host name check to the caller."""
         context, key = self._context, (alpn, check_name)
         known = self._variants.get(key)
+
+        def build() -> ssl.SSLContext:
+            variant = self._build()
+            variant.set_alpn_protocols(alpn)
+            variant.check_hostname = variant.check_hostname and check_name
+            return self._with_roots(variant, self._roots(), key)
+
         if known is None or known[0] is not context:
             try:
-                variant = await run_apart(self._build)
+                variant = await run_apart(build)
             except ConfigurationError as error:
                 if known is None:
                     raise ConnectError(f"no TLS connection to {target}: {error}") from error
             else:
-                variant.set_alpn_protocols(alpn)
-                variant.check_hostname = variant.check_hostname and check_name
                 self._variants[key] = context, variant
         return self._variants[key][1]
 
@@ -375,6 +427,38 @@ class CommonNameCredentials(Credentials):
         context = super()._build()
         context.hostname_checks_common_name = True
         return context
+
+
+class _ReadyContext(Credentials):
+    """The credentials for ``tls=ssl.SSLContext(...)``."""
+
+    _owns_context: ClassVar[bool] = False
+
+    def __init__(self, context: ssl.SSLContext, *, server: bool) -> None:
+        if context.protocol == (ssl.PROTOCOL_TLS_CLIENT if server else ssl.PROTOCOL_TLS_SERVER):
+            side, purpose = ("client", "CLIENT_AUTH") if server else ("server", "SERVER_AUTH")
+            raise ConfigurationError(f"tls is the SSLContext of a {side}; create it with ssl.Purpose.{purpose}")
+        self._given = context
+        super().__init__(TlsConfig(), server=server)
+
+    def _build(self) -> ssl.SSLContext:
+        return self._given
+
+    def _offer(self, alpn: tuple[str, ...]) -> None:
+        # For each connection, as httpx does, which may use the same context.
+        self._given.set_alpn_protocols(alpn)
+
+
+class _ReadyWebContext(_ReadyContext, WebCredentials):
+    """A ready context that also accepts HTTP/1.1."""
+
+
+def credentials_of(tls: TlsConfig | ssl.SSLContext, *, server: bool = False, web: bool = False) -> Credentials:
+    """Return the credentials for a ``tls`` argument. Raises :class:`ConfigurationError` if it is unusable."""
+    if isinstance(tls, ssl.SSLContext):
+        return (_ReadyWebContext if web else _ReadyContext)(tls, server=server)
+    instance("tls", tls, TlsConfig)
+    return (WebCredentials if web else Credentials)(tls, server=server)
 
 
 def _is_for(stream: TlsStream, name: str) -> bool:

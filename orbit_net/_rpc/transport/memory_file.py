@@ -24,8 +24,10 @@ def memory_file(content: bytes) -> Iterator[str]:
         with ExitStack() as stack:
             path = None
             with suppress(AttributeError, OSError):  # not available on this system
-                path = way(content, stack)
-            if path is not None and os.path.exists(path):
+                if (found := way(content, stack)) is not None:
+                    os.close(os.open(found, os.O_RDONLY | os.O_NONBLOCK))  # as OpenSSL will; /proc may be missing
+                    path = found
+            if path is not None:
                 yield path
                 return
     with ExitStack() as stack:
@@ -35,6 +37,7 @@ def memory_file(content: bytes) -> Iterator[str]:
 def _anonymous_file(content: bytes, stack: ExitStack) -> str | None:
     descriptor = os.memfd_create("orbit_net")
     stack.callback(os.close, descriptor)
+    os.set_blocking(descriptor, False)  # it is memory, and this may run on an event loop
     return f"/proc/self/fd/{descriptor}" if os.write(descriptor, content) == len(content) else None
 
 

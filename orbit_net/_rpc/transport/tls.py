@@ -91,9 +91,9 @@ class TlsConfig:
         password: The password of an encrypted key.
         ca: The trust anchors: roots, intermediates or the peer's own certificate. Required for a server that verifies
             clients. A channel defaults to the file in ``GRPC_DEFAULT_SSL_ROOTS_FILE_PATH``, or else the system's roots.
-        provider: A plain function that returns the current :class:`TlsMaterial`, or None for no change. It is called on
-            creation, by ``reload()``, and in a worker thread at each poll. If a poll fails, a warning is logged and the
-            old certificates stay in use.
+        provider: A plain function that returns the current :class:`TlsMaterial`, or None for no change. It runs in a
+            thread, at first and at each poll; ``reload()``, and a constructor outside an event loop, call it directly.
+            If a poll fails, a warning is logged and the old certificates stay in use.
         client_verification: For servers. ``"none"`` requests no client certificate, ``"optional"`` verifies one if it
             is sent, and ``"required"`` rejects clients without one.
         server_name: For channels. Replaces the target's host for SNI, certificate verification and ``:authority``. A

@@ -187,8 +187,8 @@ def version(request, monkeypatch):
 def limit_versions(monkeypatch, newest):
     """Make it the newest version that servers speak."""
 
-    def limited(config, *, server):
-        context = build_context(config, server=server)
+    def limited(config, *, server, seen):
+        context = build_context(config, server=server, seen=seen)
         if server:
             context.maximum_version = newest
         return context

@@ -2,16 +2,18 @@
 
 import logging
 import os
+import ssl
 import tempfile
+import threading
 from pathlib import Path
 from unittest.mock import ANY
 
 import anyio
 import pytest
 
-from orbit_net._rpc.transport.credentials import build_context, signature
+from orbit_net._rpc.transport.credentials import signature
 from orbit_net._rpc.transport.memory_file import memory_file
-from orbit_net.client import Channel, TlsMaterial
+from orbit_net.client import Channel, ConnectionPool, TlsMaterial
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.net import Credentials, TlsConfig, tls_for
 from orbit_net.server import Server
@@ -210,8 +212,8 @@ def platform(request, monkeypatch, tmp_path):
     if request.param != "linux":
         monkeypatch.delattr(os, "memfd_create", raising=False)
     if request.param == "without /dev/fd":
-        exists = os.path.exists
-        monkeypatch.setattr(os.path, "exists", lambda path: not str(path).startswith("/dev/fd") and exists(path))
+        real = os.open
+        monkeypatch.setattr(os, "open", lambda path, *a, **k: real(str(path).replace("/dev/fd", "/missing"), *a, **k))
     return request.param
 
 
@@ -353,7 +355,8 @@ async def test_default_roots_are_read_from_the_grpc_environment_variable(site, t
     """The variable of gRPC counts without ``ca``, beside OpenSSL's; a missing file draws a warning."""
     monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(site.ca))
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)
-    assert Credentials(TlsConfig(), server=False)._context.cert_store_stats()["x509"] == 1
+    async with Channel("https://127.0.0.1:1") as channel:
+        assert channel.tls._context.cert_store_stats()["x509"] == 1
     assert await outcome(site.for_server(), TlsConfig()) == "ok"
     assert "unknown authority" in await outcome(site.for_server(), TlsConfig(ca=site.stranger.pem))
     monkeypatch.setenv("SSL_CERT_FILE", str(site.ca))
@@ -371,5 +374,92 @@ def test_pem_with_a_bom_and_crlf_is_loaded(site, tmp_path, encoding):
     path.touch(0o600)
     path.write_text(text, encoding=encoding, newline="\r\n")
     for pem in (path, path.read_bytes()):
-        context = build_context(TlsConfig(certificate=pem, ca=pem), server=False)
+        context = Credentials(TlsConfig(certificate=pem, ca=pem), server=False)._context
         assert context.cert_store_stats()["x509"] == text.count("BEGIN CERTIFICATE")
+
+
+@pytest.fixture
+def system_roots(site, tmp_path, monkeypatch):
+    """The file of the system's roots, which has the site's CA."""
+    path = tmp_path / "roots"
+    path.write_bytes(site.authority.pem)
+    monkeypatch.delenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", raising=False)
+    monkeypatch.setenv("SSL_CERT_FILE", str(path))
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path / "none"))
+    return path
+
+
+async def test_system_roots_load_off_the_loop_once_for_each_change(site, system_roots, monkeypatch):
+    threads, load = [], ssl.SSLContext.load_default_certs
+    monkeypatch.setattr(
+        ssl.SSLContext, "load_default_certs", lambda *a: (threads.append(threading.get_ident()), load(*a))
+    )
+    for _ in range(2):
+        assert await outcome(site.for_server(), TlsConfig()) == "ok"
+    system_roots.write_bytes(site.stranger.pem * 2)
+    assert "unknown authority" in await outcome(site.for_server(), TlsConfig())
+    assert len(threads) == 2
+    assert threading.get_ident() not in threads
+
+
+@pytest.mark.usefixtures("system_roots")
+async def test_shared_roots_share_no_certificate_and_no_relaxed_name_check(site):
+    assert await outcome(site.for_mtls(), site.with_certificate(ca=None)) == "ok"
+    assert await outcome(site.for_mtls(), TlsConfig()) != "ok"
+    for name in ("my_app.test", "other.test"):
+        assert "mismatch" in await outcome(site.for_server(), TlsConfig(server_name=name))
+
+
+async def test_roots_are_those_that_were_named_when_the_credentials_were_created(site, system_roots, monkeypatch):
+    bundle = system_roots.with_name("bundle")
+    bundle.write_bytes(site.authority.pem + b"\n" * 20_000)
+    created = [Credentials.for_client(TlsConfig(ca=ca)) for ca in (None, bundle)]
+    bundle.unlink()
+    monkeypatch.setenv("SSL_CERT_FILE", str(bundle))
+    for credentials in created:
+        assert await outcome(site.for_server(), credentials) == "ok"
+    with pytest.raises(ConfigurationError, match="bundle"):
+        Channel("127.0.0.1:1", tls=TlsConfig(ca=bundle))
+
+
+async def test_first_call_of_a_provider_is_off_the_loop(site):
+    threads = []
+
+    def provider():
+        threads.append(threading.get_ident())
+
+    assert await outcome(site.for_server(provider=provider), site.for_client(provider=provider)) == "ok"
+    assert threads
+    assert threading.get_ident() not in threads
+
+
+async def test_failed_provider_is_raised_by_the_block_the_first_call_or_listen():
+    tls = TlsConfig(provider=lambda: 1 / 0)
+    with pytest.raises(ConfigurationError, match="ZeroDivisionError"):
+        await call("127.0.0.1:1", tls)
+    with pytest.raises(ConfigurationError, match="ZeroDivisionError"):
+        await outcome(tls, None)
+    channel = await Channel("127.0.0.1:1", tls=tls, codec=RawCodec(), connector=pytest.fail).open()
+    with pytest.raises(RpcError, match="ZeroDivisionError"):
+        await EchoStub(channel).unary(b"")
+    await channel.aclose()
+
+
+async def test_ready_ssl_contexts_work_without_alpn_and_are_still_verified(site):
+    ours, client = site.for_server(), ssl.create_default_context(cadata=site.stranger.pem.decode())
+    client.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    server.load_cert_chain(ours.certificate, ours.private_key)
+    assert await outcome(server, site.for_client()) == "ok"
+    assert "unknown authority" in await outcome(ours, client)
+    client.load_verify_locations(site.ca)
+    client.set_alpn_protocols(["http/1.1"])  # as httpx leaves it
+    assert await outcome(ours, client) == "ok"
+    async with Server([Echo()], codec=RawCodec(), web=True) as web, ConnectionPool(tls=client) as pool:
+        [target] = await web.listen("127.0.0.1:0", tls=server)
+        await pool.get_connection(target)
+        async with Channel(target, tls=client, codec=RawCodec(), protocol="connect") as channel:
+            assert await EchoStub(channel).unary(b"ok") == b"ok"
+    for wrong in ((client, client), (server, server)):
+        with pytest.raises(ConfigurationError, match="Purpose"):
+            await outcome(*wrong)

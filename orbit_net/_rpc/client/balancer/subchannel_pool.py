@@ -8,11 +8,12 @@ import anyio
 
 from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.public import set_module
-from orbit_net._rpc.transport.credentials import Credentials
+from orbit_net._rpc.transport.credentials import Credentials, credentials_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
+    from ssl import SSLContext
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.client.subchannel import Subchannel
@@ -39,7 +40,7 @@ class SubchannelPool(Openable):
         self._by_key: dict[Hashable, Subchannel] = {}
         self._users: dict[Hashable, dict[Callable[[Subchannel], None], int]] = {}  # with their connection limits
         self._retired: dict[Subchannel, None] = {}
-        self._credentials: dict[TlsConfig, Credentials] = {}
+        self._credentials: dict[TlsConfig | SSLContext, Credentials] = {}
         self._owner = TaskOwner("a pool of subchannels")
         self._tasks: Tasks | None = None
 
@@ -67,11 +68,11 @@ class SubchannelPool(Openable):
         """The subchannels that are in use."""
         return tuple(self._by_key.values())
 
-    def credentials(self, tls: TlsConfig) -> Credentials:
+    def credentials(self, tls: TlsConfig | SSLContext) -> Credentials:
         """Return the loaded certificates for the TLS configuration ``tls``, cached so that channels share them."""
         found = self._credentials.get(tls)
         if found is None:
-            found = self._credentials[tls] = Credentials.for_client(tls)
+            found = self._credentials[tls] = credentials_of(tls)
         return found
 
     def take(self, key: Hashable, make: Callable[[], Subchannel], observer: Callable[[Subchannel], None]) -> Subchannel:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
     from datetime import timedelta
     from random import Random
+    from ssl import SSLContext
 
     from anyio.abc import ByteStream
 
@@ -112,7 +113,7 @@ class ConnectionPool(Openable):
         breaker: BreakerPolicy | None = BreakerPolicy(),  # noqa: B008 - frozen
         balancing: Balancing | None = None,
         codec: AnyCodec | None = None,
-        tls: TlsConfig | None = None,
+        tls: TlsConfig | SSLContext | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         proxy: str | None = ENVIRONMENT,
         connector: Callable[[str], Awaitable[ByteStream]] | None = None,

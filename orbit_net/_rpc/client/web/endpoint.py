@@ -33,6 +33,7 @@ from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator
+    from ssl import SSLContext
 
     from anyio.abc import ByteStream
 
@@ -63,7 +64,7 @@ class WebEndpoint:
         protocol: Any,
         target: str,
         settings: ChannelSettings,
-        tls: TlsConfig | Credentials | None,
+        tls: TlsConfig | SSLContext | Credentials | None,
         proxy: str | None,
         *,
         own_route: bool,
