@@ -18,6 +18,6 @@ if cmp -s "$constraints" "$venv/constraints.txt" && "$venv/bin/python" -c '' 2>/
     "$python" -m pip --python "$venv/bin/python" install -q --no-deps --force-reinstall "$wheel"
 else
     "$interpreter" -m venv --clear --without-pip "$venv"
-    "$python" -m pip --python "$venv/bin/python" install -q --no-compile -c "$constraints" --group unit --group uvloop rich typer "$wheel"
+    "$python" -m pip --python "$venv/bin/python" install -q --no-compile -c "$constraints" --group unit --group uvloop prometheus-client rich typer "$wheel"
     cp "$constraints" "$venv/constraints.txt"
 fi

@@ -22,7 +22,7 @@ from support.api_surface import default_lines, describe
 HERE = Path(__file__).parent
 UNRELEASED = HERE / "api-unreleased.txt"
 DEFAULTS = HERE / "defaults.txt"
-RECORD = "pytest tests/compat/test_api.py --record"
+RECORD = "make record"
 LISTS = sorted(HERE.glob("api-*.txt"))
 
 

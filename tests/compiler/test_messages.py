@@ -23,12 +23,11 @@ GOLDEN = Path(__file__).parent / "golden"
 LEGACY = Path(__file__).parent / "user" / "protos" / "legacy.proto"
 
 
-def test_generated_messages_match_the_golden_file():
-    """TEST_ORBIT_NET_GOLDEN=write rewrites the golden file."""
+def test_generated_messages_match_the_golden_file(request):
     text = compile_protos([str(LEGACY)], [LEGACY.parent])["legacy/__init__.py"]
-    if os.environ.get("TEST_ORBIT_NET_GOLDEN") == "write":
+    if request.config.getoption("record"):
         (GOLDEN / "legacy_messages.txt").write_text(text, encoding="utf-8")
-    assert text == (GOLDEN / "legacy_messages.txt").read_text("utf-8")
+    assert text == (GOLDEN / "legacy_messages.txt").read_text("utf-8"), "if this change is intended, run make record"
 
 
 def test_proto_comments_and_deprecation_options_appear_on_generated_classes():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import inspect
-import os
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path
 from types import ModuleType, NoneType
@@ -26,12 +25,11 @@ pytestmark = pytest.mark.anyio
 GOLDEN = Path(__file__).parent / "golden" / "acme_shop_v1_services.txt"
 
 
-def test_generated_services_match_the_golden_file(generated: dict[str, str]) -> None:
-    """TEST_ORBIT_NET_GOLDEN=write rewrites the golden file."""
+def test_generated_services_match_the_golden_file(request, generated: dict[str, str]) -> None:
     text = generated["acme/shop/v1/services.py"]
-    if os.environ.get("TEST_ORBIT_NET_GOLDEN") == "write":
+    if request.config.getoption("record"):
         GOLDEN.write_text(text, encoding="utf-8")
-    assert text == GOLDEN.read_text(encoding="utf-8")
+    assert text == GOLDEN.read_text(encoding="utf-8"), "if this change is intended, run make record"
 
 
 def test_proto_package_without_services_generates_no_services_module(generated: dict[str, str]) -> None:

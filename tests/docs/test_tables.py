@@ -1,4 +1,4 @@
-"""The reference tables match the code. ``pytest --record`` rewrites them."""
+"""The reference tables match the code. ``make record`` rewrites them."""
 
 import dataclasses
 import importlib
@@ -105,7 +105,7 @@ def test_generated_reference_table_matches_the_code(blocks, request):
     expected = "\n" + "\n\n".join(blocks()) + "\n\n"
     if request.config.getoption("record"):
         page.write_text(GENERATED.sub(lambda _: expected, page.read_text("utf-8")), "utf-8")
-    assert GENERATED.search(page.read_text("utf-8"))[0] == expected, "run pytest tests/docs/test_tables.py --record"
+    assert GENERATED.search(page.read_text("utf-8"))[0] == expected, "run make record"
 
 
 def test_every_observer_event_class_is_public_and_has_known_categories():

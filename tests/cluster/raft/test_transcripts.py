@@ -1,4 +1,4 @@
-"""Golden transcripts of Raft scenarios. ``pytest --record`` rewrites them.
+"""Golden transcripts of Raft scenarios. ``make record`` rewrites them.
 
 Lines that start with ``>`` are output, those with ``#`` are comments, and the others are commands.
 """
@@ -128,4 +128,4 @@ def test_raft_scenarios_produce_their_recorded_message_transcripts(path, request
     text = "\n".join(lines) + "\n"
     if request.config.getoption("--record"):
         path.write_text(text, "utf-8")
-    assert path.read_text("utf-8") == text
+    assert path.read_text("utf-8") == text, "if this change is intended, run make record"

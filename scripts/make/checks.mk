@@ -1,0 +1,135 @@
+# The checks beyond make test. docs/internals/testing.md says when to run which.
+
+# One more than the cores of a small machine, because many tests wait for a timer or a process.
+JOBS ?= 3
+PARALLEL = -q -n $(JOBS) --dist worksteal
+SEED ?= 1
+# Keeps the output of parallel targets apart, where make supports it.
+SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync=target)
+
+# SHORT=1 selects the shorter runs of CI: $(call pick,SHORT,FULL).
+pick = $(if $(SHORT),$(1),$(2))
+# Runs third-party code in a network namespace that has only loopback. LOGNAME gives pytest a temporary folder of
+# its own there, since it could not clean up the files that other users own in the usual one.
+isolated = LOGNAME=$$(id -un)-isolated sh scripts/loopback_only.sh $(1); status=$$?; \
+	if [ $$status = 69 ]; then $(call without,a network namespace); else exit $$status; fi
+
+# The tests that depend on the interpreter.
+UNIT := -m 'not once and not stress' --ignore-glob='tests/compat/test_api*' --ignore-glob='tests/compat/test_*_upgrade.py' \
+	$(addprefix --ignore=tests/,compiler contract docs interop telemetry tools system/chaos system/conformance) \
+	$(addprefix --ignore=tests/cluster/,auth directory keyspace node)
+# The tests that PyPy's garbage collector, JIT, sockets or TLS can affect.
+UNIT_pypy := -m 'not stress and (jit or not once)' $(addprefix tests/cluster/,actors model raft) \
+	$(addprefix tests/rpc/,client codec http2 server transport sync/test_interruptions.py)
+THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rpc/server/test_serve_threads.py \
+	rpc/server/test_blocking_handlers.py rpc/sync/test_calls.py rpc/sync/test_loop_threads.py)
+MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
+COSTS := tests/system/chaos tests/rpc/codec
+CHANGES := tests/compat/test_changes.py
+ADAPTER := tests/interop/test_adapter.py
+WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
+LONGEST := tests/cluster/|test_default_keepalive
+WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rpc/sync/test_exit.py \
+	tests/cluster/wal/test_files.py $(addprefix tests/rpc/transport/test_,socket_stream.py loss.py tls.py) \
+	-k 'not (600 and trio or every_module)'
+
+.PHONY: test-all slow upgrade floods costs mutants wallets threads eager pure interop grpcio-pure grpcio conformance \
+	connect-conformance web-clients web-channel windows
+
+## Longer checks (SHORT=1 shortens them as in CI):
+
+# Two targets run at a time, because each leaves a core idle now and then. Shared files are installed beforehand.
+# The last targets run alone: they measure CPU time, or hold leases in real time.
+test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.13 and 3.14
+	$(MAKE) -j2 $(SYNC) conformance sim-tx
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow upgrade floods interop grpcio python-3.12 python-3.15 \
+		python-pypy mutants sim-raft sim-actors pure eager $(call pick,threads,python-3.13 python-3.14 python-3.14t web-clients)
+	$(MAKE) -j2 $(SYNC) windows web-channel grpcio-pure
+	$(MAKE) costs connect-conformance wallets demo
+	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
+
+slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the slow tier, without interop and stress tests
+	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=slow --list-quick=.venv-full/quick-cases \
+		--ignore=tests/interop -m 'not stress' $(call pick,--one-loop='$(LONGEST)')
+	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
+	@cmp -s .venv/quick-cases .venv-full/quick-cases || \
+		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
+	diff .venv/quick-cases .venv-full/quick-cases
+
+upgrade: .venv-full/installed ## run the previous release's examples and public tests, and a program for each change: TESTS=path
+	$(if $(TESTS),,$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES))
+	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(TESTS)
+
+floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
+	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(addprefix --ignore=,tests/interop $(COSTS) $(MUTANTS) $(CHANGES)) $(call pick,-k 'not trio')
+
+costs: .venv-full/installed ## check the CPU time and memory that hostile input costs
+	$(BIN)/pytest -q -m stress $(COSTS)
+
+mutants: .venv-full/installed ## check that the simulations and crash tests find each injected bug
+	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(MUTANTS) $(call pick,--sample=12)
+
+sim-raft: LENGTH = --steps $(or $(STEPS),$(call pick,500000,1000000))
+sim-tx: LENGTH = --runs $(or $(RUNS),50)
+sim-actors: LENGTH = --runs $(or $(RUNS),6)
+sim-%: .venv-full/installed ## simulate raft (STEPS=n), tx or actors (RUNS=n) under faults: SEED=n
+	$(BIN)/python scripts/simulate.py $* --seed $(SEED) $(LENGTH)
+
+wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on each state store and both loops: SEED=n
+	$(BIN)/python scripts/chaos --seed $(SEED) $(call pick,--loop trio) \
+		$(addprefix wallets-,sqlite keyspace $(call pick,outages-short,etcd postgres failover outages overload overload-postgres))
+
+# Plain assertions save a tenth of the time; the main interpreter explains a failure better.
+python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t, 3.15 or pypy: TESTS=path
+	@python=$$(sh scripts/find_python.sh $*) || { $(call without,Python $*); exit; }; set -ex; \
+	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
+	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick $(SAMPLE_$*)); \
+	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py)
+SAMPLE_3.15 := --sample=2
+SAMPLE_pypy := --sample=6
+
+threads: dist/wheel ## run the tests of threads on free-threaded Python
+	$(MAKE) -o dist/wheel python-3.14t TESTS="-m 'not stress' $(THREADS)"
+
+eager: .venv/ready ## run the quick tests on asyncio under its eager task factory, with Python 3.12
+	@python=$$(sh scripts/find_python.sh 3.12) || { $(call without,Python 3.12); exit; }; set -ex; \
+	"$$python" -m venv --without-pip .venv-eager; \
+	$(PIP) --python .venv-eager install -q --no-compile --no-deps -r constraints.txt; \
+	$(PIP) --python .venv-eager install -q --no-deps --no-build-isolation --editable .; \
+	.venv-eager/bin/pytest -q -p support.eager --tier=quick -k asyncio
+
+pure: .venv/installed dist/wheel ## check that the built wheel, and the environment of make test, need no compiled code
+	$(PURE)/python scripts/pure dist/*.whl .venv
+
+interop: .venv-full/group-integrations node-tools ## test against other gRPC implementations
+	@if $(MAKE) -s .tools/tonic/fetched 2> /dev/null; then $(MAKE) -s .tools/tonic/installed; \
+	else $(call without,tonic (needs cargo and its registry)); fi
+	$(BIN)/pytest $(PARALLEL) tests/interop --ignore=$(ADAPTER)
+
+grpcio-pure: ## run make grpcio with pure-Python protobuf behind our codec
+	PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python ORBIT_NET_PB2_CODEC=always $(MAKE) grpcio
+
+grpcio: .venv-full/installed .venv-sdks/installed ## test the grpcio adapter with grpcio's own tests, SDKs and real grpcio
+	$(BIN)/python scripts/grpcio_suite
+	@$(call isolated,.venv-sdks/bin/pytest -q tests/sdks)
+	$(BIN)/pytest -q $(ADAPTER)
+
+conformance: .venv-full/installed ## run the official protobuf conformance suite
+	$(BIN)/python scripts/conformance
+
+connect-conformance: .venv-full/group-integrations ## run the Connect conformance suite: server and client on both loops, and ASGI
+	$(BIN)/python scripts/connect_conformance $(call pick,--loop asyncio --mode server --mode client)
+
+web-clients: .venv-full/installed .venv-web/ready ## call the web example with curl, buf and Chromium, and check its OpenAPI document
+	@if ! $(MAKE) -s .tools/web/installed 2> /dev/null; then $(call without,the web clients (need npm and its registry)); exit; fi; \
+	$(call isolated,$(BIN)/pytest -q tests/web_clients $(addprefix --ignore=,$(WEB_CHANNEL)))
+
+web-channel: .venv-full/group-bench dist/wheel ## test the gRPC-Web and Connect client against connect-es and connectrpc, and in Chromium
+	@if ! $(MAKE) -s .tools/web/installed .tools/web/wheels; then $(call without,the web peers (need npm and its registry)); exit; fi; \
+	$(call isolated,$(BIN)/pytest -q $(WEB_CHANNEL))
+
+windows: ## run the quick tests and the README's examples on Windows CPython under Wine: TESTS=path
+	@command -v wine > /dev/null || { $(call without,Wine); exit; }; \
+	command -v micromamba > /dev/null || { $(call without,micromamba); exit; }; \
+	$(MAKE) -s $(WINDOWS)/ready || exit; \
+	$(call isolated,sh scripts/wine.sh -m pytest $(PARALLEL) -n 2 $(or $(TESTS),--tier=windows $(call pick,$(WINDOWS_SHORT))))

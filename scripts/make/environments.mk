@@ -1,0 +1,111 @@
+# The virtual environments and tools that other targets install, all inside the checkout.
+
+PIP := $(PURE)/python -m pip --disable-pip-version-check
+PINS := -c constraints.txt -c tests/constraints.txt
+# Includes folders, because removing a file changes only its folder.
+SOURCES := $(shell find orbit_net -name __pycache__ -prune -o -print)
+WINDOWS := .tools/windows
+# What trio, pytest and zoneinfo also need on Windows. cffi is compiled.
+WINDOWS_PACKAGES := cffi pycparser colorama==0.4.6 tzdata
+TONIC := tests/interop/tonic
+NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
+CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
+# Skips a check whose program is missing, except in CI.
+without = echo "not available here: $(1)"; test -z "$$CI"
+
+.PHONY: node-tools go-programs
+
+# pip prefers compiled wheels, and only its download command can be restricted to pure ones.
+.venv/ready: constraints.txt
+	@echo "Installing pure wheels into .venv (once; make clean removes it)."
+	python=$$(sh scripts/find_python.sh main) && "$$python" -m venv --clear .venv
+	$(PIP) download -q --only-binary=:all: --platform=any --implementation=py --abi=none --no-deps -r $< -d .venv/wheels
+	$(PIP) install -q --no-compile --no-index --no-deps .venv/wheels/*.whl
+	$(if $(filter Windows_NT,$(OS)),$(PIP) install -q $(PINS) $(WINDOWS_PACKAGES))
+	rm -r .venv/wheels
+	touch $@
+
+.venv-full/ready: .venv/ready tests/constraints.txt
+	@echo "Installing about 300 MB, with compiled packages, into .venv-full (once; make clean removes it)."
+	$(PURE)/python -m venv --clear --without-pip .venv-full
+	$(PIP) --python .venv-full install -q --no-compile $(PINS) -r constraints.txt --group dev
+	touch $@
+
+# An editable install: tests, and the programs that they start, run the working tree.
+.venv/installed .venv-full/installed: %/installed: %/ready pyproject.toml orbit_net/__init__.py
+	$(PIP) --python $* install -q --no-deps --no-build-isolation --editable .
+	touch $@
+
+.venv-full/group-%: .venv-full/installed
+	$(PIP) --python .venv-full install -q $(PINS) --group $*
+	touch $@
+
+.tools/datadog/installed: .venv/ready tests/constraints.txt
+	rm -rf $(@D)
+	$(PIP) install -q --no-compile $(PINS) --target $(@D) --group datadog
+	touch $@
+
+dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
+	rm -rf dist
+	$(PURE)/python -m hatchling build -t wheel
+	touch $@
+
+# Installed as by a user: with --find-links, pip prefers the stand-in wheel to grpcio. The sources contain test suites.
+.venv-sdks/ready: constraints.txt tests/constraints.txt | .venv/installed dist/wheel
+	$(PURE)/python -m venv --clear --without-pip .venv-sdks
+	$(PURE)/orbit-net grpcio-wheel --out .venv-sdks/wheels
+	grep -hv '^grpcio==' $^ > .venv-sdks/pins
+	$(PIP) --python .venv-sdks install -q --no-compile -c .venv-sdks/pins --find-links .venv-sdks/wheels --group sdks dist/*.whl
+	$(PIP) download -q --no-deps $(PINS) -d .venv-sdks/sources --no-binary aetcd,google-api-core aetcd google-api-core
+	touch $@
+
+.venv-sdks/installed: .venv-sdks/ready dist/wheel
+	$(PURE)/orbit-net grpcio-wheel --out .venv-sdks/wheels
+	$(PIP) --python .venv-sdks install -q --no-deps --force-reinstall dist/*.whl .venv-sdks/wheels/*.whl
+	$(PIP) --python .venv-sdks check
+	touch $@
+
+.venv-web/ready: tests/web_clients/constraints.txt | .venv/ready
+	$(PURE)/python -m venv --clear --without-pip .venv-web
+	$(PIP) --python .venv-web install -q --no-compile -r $<
+	touch $@
+
+.tools/web/installed: $(wildcard tests/web_clients/package*.json)
+.tools/node/installed: $(wildcard tests/interop/node/package*.json)
+.tools/web/installed .tools/node/installed:
+	mkdir -p $(@D)
+	cp $(filter %.json,$^) $(@D)
+	cd $(@D) && $(NPM)
+	touch $@
+
+.tools/web/wheels: .tools/node/installed scripts/pyodide_pins.py .venv/ready
+	rm -rf $@ $@.new
+	$(PIP) download -q --only-binary=:all: --platform=any --python-version=3.14 --no-deps -d $@.new $$($(PURE)/python scripts/pyodide_pins.py)
+	mv $@.new $@
+
+# micromamba puts pip into lib, which Wine would confuse with Lib.
+$(WINDOWS)/ready: constraints.txt tests/constraints.txt pyproject.toml | .venv/ready
+	rm -rf $(WINDOWS)
+	CONDA_OVERRIDE_WIN=10 micromamba create -y -q -p $(abspath $(WINDOWS))/python --platform win-64 \
+		--override-channels -c conda-forge python=3.12
+	rm -rf $(WINDOWS)/python/lib
+	$(PIP) install -q --no-compile --no-deps --only-binary=:all: --platform=win_amd64 --python-version=3.12 \
+		--target $(WINDOWS)/python/Lib/site-packages $(PINS) -r constraints.txt $(WINDOWS_PACKAGES)
+	touch $@
+
+node-tools:
+	@$(MAKE) -s .tools/node/installed 2> /dev/null || { $(call without,the Node.js tools (need npm and its registry)); }
+
+# The tests also build these, but a first build would exceed their timeout.
+go-programs:
+	@(cd tests/etcd_go && go build -buildvcs=false -o ../../.tools/go/ ./...) || { $(call without,etcd 3.6 (needs Go and its registry)); }
+
+.tools/tonic/fetched: $(TONIC)/Cargo.toml
+	mkdir -p $(@D)
+	$(CARGO) fetch -q --manifest-path $<
+	touch $@
+
+# A separate step, so that a compile error is not taken for a missing registry.
+.tools/tonic/installed: .tools/tonic/fetched $(wildcard $(TONIC)/*.rs $(TONIC)/src/*.rs protos/orbit/*/*.proto)
+	$(CARGO) build -q --offline --manifest-path $(TONIC)/Cargo.toml
+	touch $@
