@@ -16,3 +16,6 @@ if sys.platform == "win32":
     hiddenimports.append("_overlapped")
 if find_spec("google") and (_protobuf := find_spec("google.protobuf")) and _protobuf.origin:
     hiddenimports += [f"google.protobuf.{path.stem}" for path in Path(_protobuf.origin).parent.glob("[a-z]*.py")]
+    hiddenimports.append("google.protobuf.compiler.plugin_pb2")
+if find_spec("protovalidate"):
+    hiddenimports.append("protovalidate")
