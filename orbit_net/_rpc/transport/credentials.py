@@ -225,8 +225,8 @@ class Credentials:
         return _roots_of(self._current, self._seen) if self._owns_context and not self._server else None
 
     def _with_roots(self, context: ssl.SSLContext, roots: Roots | None, variant: object = None) -> ssl.SSLContext:
-        # A context with a private key is not shared: the cache would keep the key.
-        if roots and roots.is_bundle and self._current.certificate is None:
+        # A context that may have a private key is never shared.
+        if roots and roots.is_bundle and self.config.certificate is None and self.config.provider is None:
             return shared_contexts.get(roots, context, (type(self), self.config.minimum_version, variant))
         return roots.load(context) if roots else context
 
