@@ -105,7 +105,7 @@ class Pacer(StartQueue):
     async def _serve(self) -> None:
         try:
             began = stopwatch.now()
-            await anyio.lowlevel.checkpoint()  # an eager task must not end before it is stored
+            await anyio.lowlevel.checkpoint()  # the runtime gets a pass before the first round
             while self.waiting:
                 await self._pause()
                 paused = stopwatch.now() - began - self.starting

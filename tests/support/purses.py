@@ -65,7 +65,7 @@ async def check(store, old, new, *, reads_actors=True):
 async def migrate(cluster, store):
     """Migrate all actors, and return the failures."""
     await cluster.restart()
-    guard = cluster._node._durable().schemas
+    guard = cluster._node._parts.durable().schemas
 
     async def rewrite(actor):
         return (await apply(store, actor, Repair("migrate"), guard.definitions["Box"], None)).reason

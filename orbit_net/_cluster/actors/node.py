@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
@@ -38,12 +39,13 @@ from orbit_net.model import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
     from uuid import UUID
 
     from anyio.abc import ByteStream
 
     from orbit_net._base.aio.closing import Caller
+    from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.connection_service import OrbitConnectionService
     from orbit_net._cluster.actors.durable.reference import DurableRef
     from orbit_net._cluster.actors.durable.registry import Registry
@@ -60,6 +62,24 @@ if TYPE_CHECKING:
 Actor = TypeVar("Actor")
 
 _NO_MARKS: Final = Marks()
+
+
+@dataclass(slots=True)
+class ActorParts:
+    """The internal parts of an :class:`ActorNode` that its owner works with."""
+
+    router: InvocationRouter
+    activations: Mapping[AddressableReference, Activation]
+    new_registry: Callable[[], Registry]
+    registry: Registry | None = None
+    checks_schemas: bool = True
+    """False if the store works only once the node is listening, so that its owner makes the check."""
+
+    def durable(self) -> Registry:
+        """Return the part for subclasses of ``Actor``, which is created when the first one is used."""
+        if self.registry is None:
+            self.registry = self.new_registry()
+        return self.registry
 
 
 @set_module("orbit_net.messaging")
@@ -153,22 +173,18 @@ class ActorNode(Openable):
         self._invoker = Invoker(
             node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
-        self._registry: Registry | None = None
-        self._checks_schemas = True
-        """False if the store works only once the node is listening, so that its owner makes the check."""
-        self.actors._host_typed = lambda *given: self._durable().register(*given)  # noqa: SLF001 - as above
+        self._parts = ActorParts(self._router, activations, self._new_registry)
+        self.actors._host_typed = lambda *given: self._parts.durable().register(*given)  # noqa: SLF001 - as above
         self.actors._reentrant = self._invoker.reentrant  # noqa: SLF001 - as above
         self._unsubscribe: Callable[[], None] | None = None
 
-    def _durable(self) -> Registry:
-        """Return the node's part for subclasses of ``Actor``, which is created when the first one is used."""
-        if self._registry is None:
-            from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415 - plain actors need none
+    def _new_registry(self) -> Registry:
+        from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415 - plain actors need none
 
-            self._registry = Registry(self, self._tasks, self._links.timers, self._random, self._router.deliver)
-            if self._lookup.leased:
-                self._registry.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
-        return self._registry
+        registry = Registry(self, self._tasks, self._links.timers, self._random, self._router.deliver)
+        if self._lookup.leased:
+            registry.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
+        return registry
 
     @property
     def status(self) -> NodeStatus:
@@ -214,7 +230,7 @@ class ActorNode(Openable):
         """
         if isinstance(actor_type, str):
             name, marks = actor_type, _NO_MARKS
-            typed = None if self._registry is None else self._registry.classes.get(name)
+            typed = None if self._parts.registry is None else self._parts.registry.classes.get(name)
         else:
             name, marks = name_of(actor_type), marks_of(actor_type)
             typed = actor_type if is_typed(actor_type) else None
@@ -224,7 +240,7 @@ class ActorNode(Openable):
         methods = marks.idempotent.union(idempotent) if idempotent else marks.idempotent
         if typed is None:
             return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
-        host = self._durable()
+        host = self._parts.durable()
         return host.ref_class(host, typed, reference, timeout=timeout, idempotent=methods, via=via)
 
     def proxy(
@@ -278,18 +294,18 @@ class ActorNode(Openable):
         Raises :class:`ConfigurationError` if the node is reopened, or if a class would silently change stored state.
         """
         self._bind_loop()
-        if self._registry is not None:
-            self._registry.check()
-            if self._checks_schemas:
-                await self._registry.check_schemas()
+        if self._parts.registry is not None:
+            self._parts.registry.check()
+            if self._parts.checks_schemas:
+                await self._parts.registry.check_schemas()
         with opening("an actor node"):
             await self._tasks.open()
             await self.actors.open()
         self._links.start(self._tasks)
         self._invoker.start()
         self._tasks.start_soon(self._deadlocks.run)
-        if self._registry is not None:
-            self._registry.start()
+        if self._parts.registry is not None:
+            self._parts.registry.start()
         self._unsubscribe = self.directory.subscribe(self._node_changed)
         # The directory may be reused from an earlier node object, and already have departures.
         self._lookup.node_status(self.node_id, self.status)

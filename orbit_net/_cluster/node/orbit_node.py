@@ -118,7 +118,6 @@ class OrbitNode(Openable):
         parts = new_parts(config, self.metrics, state_machine)
         self._parts = parts
         self.actors: ActorNode = parts.actors
-        self.actors._checks_schemas = False  # noqa: SLF001 - not public
         self.directory = parts.directory
         self.health = HealthRegistry()
         self._links = LinkStates()

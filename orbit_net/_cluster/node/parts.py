@@ -21,6 +21,7 @@ from orbit_net.server import ServerSettings
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from orbit_net._cluster.actors.node import ActorParts
     from orbit_net._cluster.node.config import NodeConfig
     from orbit_net._cluster.node.features import Feature
     from orbit_net.telemetry import Metrics
@@ -37,6 +38,7 @@ class NodeParts:
     directory: PeerDirectory | JoinedDirectory
     members: Members
     actors: ActorNode
+    actor_parts: ActorParts
     store: NodeStore
     unhosted: UnhostedTypes
     metrics: Metrics
@@ -70,7 +72,9 @@ def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeP
         config.node_id, directory, settings=links, actors=config.actors, security=config.security, store=store.store
     )
     unhosted = UnhostedTypes(config, directory, members, store)
-    return NodeParts(config, directory, members, actors, store, unhosted, metrics, state_machine)
+    actor_parts = actors._parts  # noqa: SLF001 - not public
+    actor_parts.checks_schemas = False
+    return NodeParts(config, directory, members, actors, actor_parts, store, unhosted, metrics, state_machine)
 
 
 def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInfo:

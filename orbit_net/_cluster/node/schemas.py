@@ -21,7 +21,7 @@ _REPORT_TIMEOUT: Final = 0.25
 
 def schemas_of(parts: NodeParts) -> SchemaGuard | None:
     """Return the schemas of a node's classes, unless it has never used an ``Actor``."""
-    registry = parts.actors._registry  # noqa: SLF001 - not public
+    registry = parts.actor_parts.registry
     return None if registry is None else registry.schemas
 
 

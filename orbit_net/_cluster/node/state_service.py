@@ -67,7 +67,7 @@ class StateService(StateServiceBase):
 
     async def _is_unused(self) -> bool:
         """Return whether this node needs no store and none exists, in which case a read would create it."""
-        store, needs_store = self._parts.store, self._parts.actors._durable().durable_types  # noqa: SLF001 - not public
+        store, needs_store = self._parts.store, self._parts.actor_parts.durable().durable_types
         return not needs_store and store.database is not None and await store.existing() is None
 
     async def list_actors(self, request: ListActorsRequest) -> ListActorsResponse:
@@ -155,7 +155,7 @@ class StateService(StateServiceBase):
 
         record = None if await self._is_unused() else await store.load(schema_guard.record_of(name))
         methods = () if record is None else await schema_guard.reminder_methods(store, name)
-        classes = self._parts.actors._durable().classes  # noqa: SLF001 - not public
+        classes = self._parts.actor_parts.durable().classes
         is_hosted = any(name in node.capabilities.addressable_types for node in self._parts.directory.nodes)
         facts = {
             "history": schema_guard.history_in(record, name).encode().decode(),
@@ -170,7 +170,7 @@ class StateService(StateServiceBase):
 
     async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
         """Migrate a page of actors. The token has the epoch of the first page, and what the pages so far have found."""
-        store, name, registry = self._store(), _type(request.type), self._parts.actors._durable()  # noqa: SLF001 - not public
+        store, name, registry = self._store(), _type(request.type), self._parts.actor_parts.durable()
         from orbit_net._cluster.actors.durable import migration, schema_guard  # noqa: PLC0415 - see the class
 
         schemas, token = registry.schemas, _TOKEN.fullmatch(request.page_token)
@@ -230,7 +230,7 @@ class StateService(StateServiceBase):
         if directory.trouble:
             raise GRPCError(Status.UNAVAILABLE, f"nothing was changed: {directory.trouble}")
         if actor_type in actors.actors.addressable_types:  # a plain class may have taken over the name
-            return actor_type in actors._durable().classes  # noqa: SLF001 - not public
+            return actor_type in self._parts.actor_parts.durable().classes
         return any(actor_type in node.capabilities.addressable_types for node in directory.nodes)
 
     async def _send(self, reference: AddressableReference, repair: Repair) -> Outcome:

@@ -43,13 +43,13 @@ class StoreHost:
     def __init__(self, parts: NodeParts, readiness: Readiness) -> None:
         self._parts = parts
         self._readiness = readiness
-        self._router = parts.actors._router  # noqa: SLF001 - not public
+        self._router = parts.actor_parts.router
         self._has_joined = self._rejects_store = False
         self._outage = Outage()
         self._joined = Signal()
 
     def _durable_types(self) -> Collection[str]:
-        registry = self._parts.actors._registry  # noqa: SLF001 - not public
+        registry = self._parts.actor_parts.registry
         return () if registry is None else registry.durable_types
 
     def set_joined(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import anyio
@@ -48,7 +49,7 @@ class OutgoingCall:
     def __init__(self, stream: ClientStream[Any, Any], attempt: Call, scope: anyio.CancelScope) -> None:
         self._request: tuple[Any, bool] | None = None
         """While the interceptors of a unary call run: its message, and whether to compress it."""
-        self._runs: dict[_Rest, tuple[_Snapshot, _Snapshot]] = {}
+        self._runs: dict[Chain, tuple[_Snapshot, _Snapshot]] = {}
         self._stream = stream
         self._call = attempt
         self._metadata: Metadata | None = None
@@ -197,6 +198,17 @@ class OutgoingCall:
         self.opened = True
         await self._stream.start_request()
 
+    async def _run(self, chain: Chain) -> None:
+        """Run the later interceptors, after undoing their previous run."""
+        if (previous := self._runs.get(chain)) is not None and self.opened:
+            self._check_repetition()
+            self._undo(*previous)
+        before = self._snapshot()
+        try:
+            await chain(self)
+        finally:
+            self._runs[chain] = before, self._snapshot()
+
     def _snapshot(self) -> _Snapshot:
         hooks = self._stream._hooks.own  # noqa: SLF001
         return _Snapshot(
@@ -237,36 +249,16 @@ class _Snapshot(NamedTuple):
         return MultiDict(self.pairs) if self.pairs else decode_metadata(self.fields)
 
 
-class _Rest:
-    """The ``next`` of an interceptor that others follow. Before they run again, it undoes their previous run."""
-
-    __slots__ = ("_chain",)
-
-    def __init__(self, chain: Chain) -> None:
-        self._chain = chain
-
-    def __call__(self, call: OutgoingCall) -> Awaitable[None]:
-        # An interceptor may pass on a wrapper of its own.
-        repeatable = type(call) is OutgoingCall and call._request is not None  # noqa: SLF001
-        return self._run(call) if repeatable else self._chain(call)
-
-    async def _run(self, call: OutgoingCall) -> None:
-        previous = call._runs.get(self)  # noqa: SLF001
-        if previous is not None and call.opened:
-            call._check_repetition()  # noqa: SLF001
-            call._undo(*previous)  # noqa: SLF001
-        before = call._snapshot()  # noqa: SLF001
-        try:
-            await self._chain(call)
-        finally:
-            call._runs[self] = before, call._snapshot()  # noqa: SLF001
+def _continue(chain: Chain, call: OutgoingCall) -> Awaitable[None]:
+    """The ``next`` of an interceptor that others follow. An interceptor may pass on a wrapper of its own."""
+    return call._run(chain) if type(call) is OutgoingCall and call._request is not None else chain(call)  # noqa: SLF001
 
 
 def chain_of(interceptors: Sequence[Interceptor[OutgoingCall]], rest: Chain | None = None) -> Chain | None:
     """Chain client interceptors, in front of the chain ``rest`` if there is one. None for no chain at all."""
     compose(interceptors, OutgoingCall.send)  # validates them
     for interceptor in reversed(interceptors):
-        rest = compose([interceptor], OutgoingCall.send if rest is None else _Rest(rest))
+        rest = compose([interceptor], OutgoingCall.send if rest is None else partial(_continue, rest))
     return rest
 
 

@@ -78,17 +78,17 @@ class ControlFrames:
         else:
             handle(self, flags, stream_id, data, start, end)
 
-    def _priority(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
+    def on_priority(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         self._guard.control()
         if not stream_id:
             raise RemoteProtocolError("PRIORITY on stream 0")
         if end - start != 5:
             raise RemoteProtocolError("a PRIORITY frame is not 5 bytes long", ErrorCodes.FRAME_SIZE_ERROR)
 
-    def _push_promise(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
+    def on_push_promise(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         raise RemoteProtocolError("PUSH_PROMISE received, but push is disabled")
 
-    def _reset(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
+    def on_reset(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         error_code = _word(data, start, end, "RST_STREAM")
         stream = self._streams.get(stream_id)
         if stream is None:
@@ -107,7 +107,7 @@ class ControlFrames:
         if not (done or deaf):
             self._receiver.events.append(StreamReset(stream_id, error_code))
 
-    def _settings(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
+    def on_settings(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         state = self._state
         if stream_id:
             raise RemoteProtocolError(f"SETTINGS on stream {stream_id}")
@@ -154,7 +154,7 @@ class ControlFrames:
             if stream.out_size or stream.tail is not None:
                 self._state.outbox.schedule(stream)
 
-    def _ping(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
+    def on_ping(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         if stream_id:
             raise RemoteProtocolError(f"PING on stream {stream_id}")
         if end - start != 8:
@@ -169,7 +169,7 @@ class ControlFrames:
         elif not self._state.flow_control.on_ping_acknowledged(opaque, self._guard.now):
             self._guard.control()
 
-    def _goaway(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
+    def on_goaway(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         state = self._state
         if stream_id:
             raise RemoteProtocolError(f"GOAWAY on stream {stream_id}")
@@ -199,7 +199,7 @@ class ControlFrames:
             if not deaf:
                 self._receiver.events.append(StreamFailed(stream.id, Status.UNAVAILABLE, reason, unprocessed=True))
 
-    def _window_update(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
+    def on_window_update(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         increment = _word(data, start, end, "WINDOW_UPDATE") & MAX_WINDOW
         state = self._state
         self._guard.window_update()
@@ -234,13 +234,13 @@ class ControlFrames:
 
 
 _FRAMES: Final = {
-    PRIORITY: ControlFrames._priority,  # noqa: SLF001
-    RST_STREAM: ControlFrames._reset,  # noqa: SLF001
-    SETTINGS: ControlFrames._settings,  # noqa: SLF001
-    PUSH_PROMISE: ControlFrames._push_promise,  # noqa: SLF001
-    PING: ControlFrames._ping,  # noqa: SLF001
-    GOAWAY: ControlFrames._goaway,  # noqa: SLF001
-    WINDOW_UPDATE: ControlFrames._window_update,  # noqa: SLF001
+    PRIORITY: ControlFrames.on_priority,
+    RST_STREAM: ControlFrames.on_reset,
+    SETTINGS: ControlFrames.on_settings,
+    PUSH_PROMISE: ControlFrames.on_push_promise,
+    PING: ControlFrames.on_ping,
+    GOAWAY: ControlFrames.on_goaway,
+    WINDOW_UPDATE: ControlFrames.on_window_update,
 }
 
 

@@ -99,7 +99,7 @@ def _definitions_of(application: str, config: Path | None) -> dict[str, ActorDef
             if is_lifespan(found):
                 found = anyio.run(_yielded_by, found)
         if isinstance(found, OrbitNode):
-            classes = found.actors._durable().classes  # noqa: SLF001 - not public
+            classes = found.actors._parts.durable().classes  # noqa: SLF001 - not public
         else:
             given = found if isinstance(found, list | tuple) else [found]
             classes = {name_of(one): one for one in given if isinstance(one, type) and is_typed(one)}

@@ -110,7 +110,7 @@ async def running(actor=Worker, hosts=("n1",), **options):
     runs.clear()
     async with leased(actor, {**dict.fromkeys(hosts, 3), "c1": 6_000}, store=MemoryStore(), **options) as members:
         for node in members.nodes.values():
-            node._durable().clock = lambda: 1_800_000_000 + anyio.current_time()
+            node._parts.durable().clock = lambda: 1_800_000_000 + anyio.current_time()
         yield members.nodes["c1"], *(members.nodes[name] for name in hosts)
 
 

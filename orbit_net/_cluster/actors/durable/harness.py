@@ -62,7 +62,7 @@ class ActorCluster(Openable):
         info = NodeInfo(NodeId("test"), "127.0.0.1", 1, types)
         directory = StaticNodeResolver([info], local=info.id)
         node = ActorNode(info.id, directory, actors=self._settings, random=Random(0), store=self._store)
-        host = node._durable()  # noqa: SLF001 - internal to this package
+        host = node._parts.durable()  # noqa: SLF001 - internal to this package
         host.clock, host.reminders.interval = lambda: self._epoch + anyio.current_time(), _NEVER
         for actor_class in classes:
             node.register(actor_class, factory=self._factories.get(actor_class))

@@ -85,7 +85,7 @@ class Batcher(Generic[Request, Result]):
     async def _run(self, batch: _Batch[Request, Result], previous: anyio.Event | None) -> None:
         try:
             with batch.scope:
-                await checkpoint()  # an eager task starts before its first request has joined
+                await checkpoint()  # more requests can join
                 if previous is not None and not previous.is_set():
                     with anyio.move_on_after(_MAX_DELAY):
                         await previous.wait()

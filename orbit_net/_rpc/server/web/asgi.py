@@ -246,7 +246,6 @@ class AsgiExchange(BufferedExchange):
     async def _write(self, scope: anyio.CancelScope) -> None:
         try:
             with scope:
-                await anyio.lowlevel.checkpoint()  # an eager task must not send in the middle of a response
                 await self._flush()
                 while not self.released:
                     await self.changed.wait()

@@ -226,7 +226,7 @@ async def test_periodic_reminder_continues_after_the_clock_is_corrected(virtual_
     @asynccontextmanager
     async def node():
         async with nodes(Alarm, store=store) as both:
-            both.host._durable().clock = lambda: offset[0] + anyio.current_time()
+            both.host._parts.durable().clock = lambda: offset[0] + anyio.current_time()
             yield both.host.actor(Alarm)
 
     async def rings_within(alarm, seconds):

@@ -99,7 +99,7 @@ async def test_type_without_actors_is_never_refused(actor_cluster, was_used):
 async def test_running_node_records_its_schema_again_once_it_may_have_saved_in_it(actor_cluster, store):
     old, new = await actor_cluster(OLD, store=store), await actor_cluster(NEW, store=store)
     await ship(old)
-    await old._node._durable().schemas.refresh(store)
+    await old._node._parts.durable().schemas.refresh(store)
     with pytest.raises(ConfigurationError, match="read as PACKED"):
         await new.restart()
 
