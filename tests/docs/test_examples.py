@@ -37,6 +37,15 @@ def folder(tmp_path):
     return shutil.copytree(FOLDER, tmp_path / "examples")
 
 
+def run_example(folder, name, *arguments):
+    """Run a program that must succeed, and return its output and its log."""
+    env = {key: value for key, value in os.environ.items() if not key.lower().endswith("_proxy")}
+    command = [sys.executable, "-W", "error", folder / name, *arguments]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=60, check=False, env=env)
+    assert done.returncode == 0, done.stderr
+    return done.stdout, done.stderr
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), RUNS, ids={RUN: "asyncio", TRIO: "trio"}.get)
 def test_example_program_prints_its_documented_output(name, run, folder):
@@ -44,12 +53,20 @@ def test_example_program_prints_its_documented_output(name, run, folder):
     text = program.read_text("utf-8")
     assert RUN in text
     program.write_text(text.replace(RUN, run), "utf-8")
-    env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-    command = [sys.executable, "-W", "error", program]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=60, check=False, env=env)
-    assert done.returncode == 0, done.stderr
-    assert re.fullmatch(LOGGED.get(name, ""), done.stderr), done.stderr
-    assert done.stdout == EXAMPLES[name]
+    printed, logged = run_example(folder, name)
+    assert re.fullmatch(LOGGED.get(name, ""), logged), logged
+    assert printed == EXAMPLES[name]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_transports_example_runs_on_the_loop_that_its_argument_names(loop, folder):
+    command = "python docs/examples/transports.py trio"
+    assert command in (ROOT / "README.md").read_text("utf-8")
+    [printed] = re.findall(
+        rf"{command}\n```\n\n```text\n(.*?)```", (FOLDER / "README.md").read_text("utf-8"), re.DOTALL
+    )
+    assert run_example(folder, "transports.py", loop) == (printed, "")
 
 
 @pytest.mark.slow
@@ -62,7 +79,8 @@ def test_tests_of_the_greeter_example_pass(folder):
 def test_every_example_program_is_listed_in_the_docs():
     """A program that the page does not name is not run."""
     programs = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*.py") if "generated" not in path.parts}
-    assert programs == {*EXAMPLES, "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
+    others = {"transports.py", "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
+    assert programs == {*EXAMPLES, *others}
 
 
 @pytest.mark.slow

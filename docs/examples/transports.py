@@ -1,0 +1,90 @@
+"""The four transports of Orbit-RS and the connection pool: ``python transports.py asyncio`` or ``trio``.
+
+Two nodes run in this process, and talk over loopback.
+"""
+
+import sys
+from contextlib import AsyncExitStack
+
+import anyio
+
+from orbit_net import orbit_rs as orbit
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.proto.orbit.shared import HealthCheckRequest, InvocationRequestProto, MessageContentProto, MessageProto
+from orbit_net.raft import RaftService, UserCommand
+from orbit_net.server import Server
+from orbit_net.transactions import TransactionNode
+
+NODES = [orbit.NodeId("a"), orbit.NodeId("b")]
+RAFT = orbit.RaftConfig(election_timeout=(1.0, 2.0))
+ANN = orbit.AddressableReference("Account", orbit.StringKey("ann"))
+
+
+class Account:
+    """A participant of two-phase commit."""
+
+    def initial(self, actor: orbit.AddressableReference) -> int:
+        """Return the balance of a new account."""
+        return 100
+
+    def apply(self, state: int, operation: orbit.TransactionOperation) -> int:
+        """Return the balance after a debit."""
+        return state - int(operation.operation_data)
+
+
+async def echo(request: InvocationRequestProto) -> str:
+    """Answer an invocation on the stream with its own arguments."""
+    return request.arguments
+
+
+async def main() -> None:
+    """Start the nodes, and use each transport once."""
+    resolver = StaticNodeResolver([])
+    addresses, banks, rafts = {}, {}, {}
+    async with AsyncExitStack() as stack:
+        # Each node serves all four transports on one port.
+        for node in NODES:
+            rafts[node] = await stack.enter_async_context(orbit.RaftConsensus(node, NODES, RAFT))
+            bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver))
+            bank.register("Account", Account())
+            streams, health = orbit.OrbitConnectionService(node, echo), orbit.OrbitHealthService()
+            server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))
+            [addresses[node]] = await server.listen("127.0.0.1:0")
+            host, _, port = addresses[node].rpartition(":")
+            resolver.add(orbit.NodeInfo(node, host, int(port), orbit.NodeCapabilities(("Account",))))
+
+        pool = await stack.enter_async_context(orbit.ConnectionPool(orbit.TransportConfig()))
+        connection = await pool.get_connection(addresses[NODES[1]])
+
+        # Streaming: actor invocations and their responses share one bidirectional stream.
+        reference = orbit.AddressableReferenceConverter.to_proto(ANN)
+        request = InvocationRequestProto(reference=reference, method="echo", arguments='["hello"]')
+        message = MessageProto(message_id=1, content=MessageContentProto(invocation_request=request))
+        async for reply in orbit.ConnectionServiceStub(connection).open_stream([message]):
+            if reply.content and reply.content.invocation_response:
+                print("streaming:", reply.content.invocation_response.value)
+
+        # Health: this call reuses the pooled connection.
+        checked = await orbit.HealthServiceStub(connection).check(HealthCheckRequest(service="orbit"))
+        print("health:", checked.status.name)
+        stats = await pool.get_stats()
+        print("pool:", stats.total_requests, "requests on", stats.total_connections, "connection")
+
+        # Transactions: the sender finds the account's node, and retries after a network error.
+        sender: orbit.GrpcTransactionMessageSender = banks[NODES[0]].sender
+        transaction = orbit.TransactionId.new(NODES[0])
+        debit = orbit.TransactionOperation("op-1", ANN, "debit", 30)
+        for step in (orbit.Prepare(transaction, (debit,)), orbit.Commit(transaction)):
+            response = await sender.send_message(ANN, step)
+            print("transaction:", type(step).__name__, "->", type(response).__name__)
+
+        # Raft: the nodes elect a leader, which replicates a command.
+        for node, raft in rafts.items():
+            await raft.start(orbit.GrpcRaftTransport(node, addresses))
+        leader = await rafts[NODES[0]].wait_leader()
+        await rafts[leader].propose(UserCommand("hello"))
+        print("raft: committed on", len(rafts), "nodes")
+
+
+if __name__ == "__main__":
+    anyio.run(main, backend=sys.argv[1] if len(sys.argv) > 1 else "asyncio")
