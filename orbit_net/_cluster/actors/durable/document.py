@@ -1,6 +1,6 @@
 """The stored form of an actor: one JSON document with its state, reminders and receipts. No I/O.
 
-docs/cluster/durable-actors.md describes the format. All times are milliseconds since the epoch.
+docs/reference/durable-actors.md describes the format. All times are milliseconds since the epoch.
 """
 
 from __future__ import annotations
