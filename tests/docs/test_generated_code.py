@@ -52,6 +52,17 @@ def test_commands_of_the_codegen_page_work_in_order(run, tmp_path):
     assert {name: text for name, text in _written(tmp_path / "generated").items() if name in written} == written
 
 
+def test_documented_makefile_rule_generates_code_and_prunes_that_of_a_deleted_proto(run, tmp_path):
+    extra = tmp_path / "protos" / "extra.proto"
+    extra.write_text('syntax = "proto3"; package extra; message Extra {}', "utf-8")
+    make = "MAKEFLAGS= make gen"  # without the options of a make that runs the tests
+    assert "generated/extra/__init__.py" in run(make).split()
+    extra.unlink()
+    run(make)
+    assert not (tmp_path / "generated" / "extra" / "__init__.py").exists()
+    assert run("orbit-net gen --check --out generated protos") == ""
+
+
 def test_documented_buf_configuration_generates_the_same_code_as_gen(run, tmp_path):
     buf = node_tool("buf")
     run("buf generate", str(Path(buf).parent))

@@ -1,4 +1,4 @@
-"""The recipes of docs/grpc/web.md for cookies and forms work."""
+"""The recipes of docs/grpc for cookies and forms work."""
 
 import re
 from contextlib import suppress
@@ -14,13 +14,12 @@ from support.web import files, files_protos
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
-PAGE = Path(__file__).parents[2] / "docs" / "grpc" / "web.md"
+PAGES = Path(__file__).parents[2] / "docs" / "grpc"
 
 
-def recipe(name):
-    [code] = [
-        each for each in re.findall(r"```py\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL) if f"def {name}(" in each
-    ]
+def recipe(page, name):
+    text = (PAGES / page).read_text("utf-8")
+    [code] = [each for each in re.findall(r"```py\n(.*?)```", text, re.DOTALL) if f"def {name}(" in each]
     exec(code, names := {})
     return names[name]
 
@@ -40,7 +39,7 @@ async def test_the_cookie_jar_returns_cookies_until_they_are_deleted(protocol):
     async with Server([files(hook)], web=True) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(f"http://{target}", protocol=protocol) as channel:
-            recipe("keep_cookies")(channel)
+            recipe("web-client.md", "keep_cookies")(channel)
             for step in ("in", "read", "out", "read"):
                 with suppress(RpcError):
                     seen.append((await api.services.FilesStub(channel).get(api.Note(), metadata={"step": step})).labels)
@@ -54,7 +53,7 @@ def test_a_form_is_split_into_its_unchanged_parts():
         b"--ab\r\ncontent-disposition: form-data; %s\r\n\r\n%s\r\n" % (head.encode(), body) for head, body in parts
     )
     body = files_protos().google.api.HttpBody("multipart/form-data; boundary=ab", data + b"--ab--\r\n")
-    assert list(recipe("form_parts")(body)) == [("title", None, "Öl".encode()), ("file", "é.png", content)]
+    assert list(recipe("rest.md", "form_parts")(body)) == [("title", None, "Öl".encode()), ("file", "é.png", content)]
     body.data = data
     with pytest.raises(ValueError, match="not a complete"):
-        list(recipe("form_parts")(body))
+        list(recipe("rest.md", "form_parts")(body))
