@@ -243,6 +243,7 @@ async def test_grpc_objects_reject_another_event_loop_and_stay_usable():
                 *([one] for one in (channel.wait_for_ready, server.drain, server.wait_closed, pool.aclose)),
                 [call.send_message, b""],
                 [stub.unary, b""],
+                [lambda: stub.unary(b"", timeout=HANG)],
                 [pool.get_connection, channel.target],
             )
             await call.send_message(b"x", end=True)

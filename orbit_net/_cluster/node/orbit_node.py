@@ -35,7 +35,7 @@ from orbit_net._cluster.node.state_service import StateService
 from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder
-from orbit_net._rpc.server.background import Job, jobs_of, serve_beside
+from orbit_net._rpc.server.background import jobs_of, serve_beside
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_thread
 from orbit_net.channelz import Channelz, ChannelzRegistry
@@ -400,22 +400,21 @@ class OrbitNode(Openable):
         A second signal cancels the open calls. If Raft has failed, or a class does not fit the stored state, that error
         is raised. Python delivers signals only to the main thread, so pass ``signals=()`` on other threads.
 
-        The async functions in ``background`` start when the node is ready, and are cancelled once it has shut down. If
-        one raises an exception, the node shuts down and this raises it. An :class:`OrbitError` during the shutdown, as
-        from a call to an actor, only ends its job.
+        The async functions in ``background`` start when the node is ready. A shutdown cancels them before it moves the
+        actors, which their cleanup can still call. If one raises an exception, the node shuts down and this raises it.
         """
         self._check()
         serve = partial(self._serve, signals)
-        await serve_beside(serve, jobs_of(background), self.server.settings, self.drain, self._run_job)
+        self._shutdown.jobs += (jobs := jobs_of(background))
+        await serve_beside(serve, jobs, self.server.settings, self.drain, self._before_job)
         if self._failure is not None:
             raise self._failure
 
-    async def _run_job(self, job: Job) -> None:
+    async def _before_job(self) -> None:
         try:
-            await job.run(self.wait_ready)
-        except OrbitError:
-            if self.stage not in (Stage.LEAVING, Stage.GONE):
-                raise
+            await self.wait_ready()
+        except OrbitError:  # the node is stopping, and run() raises the cause
+            await anyio.sleep_forever()
 
     async def _serve(self, signals: Collection[signal.Signals]) -> None:
         if signals:

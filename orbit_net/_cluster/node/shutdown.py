@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._rpc.server.background import Job
     from orbit_net.server import Server
 
 
@@ -40,6 +41,7 @@ class Shutdown:
     """
 
     def __init__(self, parts: NodeParts, server: Server, readiness: Readiness) -> None:
+        self.jobs: list[Job] = []
         self._parts = parts
         self._server = server
         self._readiness = readiness
@@ -58,6 +60,8 @@ class Shutdown:
                     _log.warning("%s is shutting down: %s", node, warning, extra={"node": str(node)})
                 if limits.notice:
                     await self._step("notice", inf, lambda: anyio.sleep_until(noticed))
+                if self.jobs:
+                    await self._step("jobs", self._server.settings.cleanup_timeout, self._end_jobs)
                 self._parts.actors.status = NodeStatus.DRAINING  # from now on, peers that shut down wait for this node
                 for feature in self._parts.features:
                     for step in feature.drain_steps:
@@ -103,6 +107,12 @@ class Shutdown:
             "%s is shutting down: step '%s' %s; continuing with the next step", node, name, reason, extra=extra
         )
         return False
+
+    async def _end_jobs(self) -> None:
+        for job in self.jobs:
+            job.cancel(self._server.settings)
+        for job in self.jobs:
+            await job.ended.wait()
 
     async def _evict(self, grace: float) -> None:
         """Deactivate the remaining actors and complete the drain; meanwhile the node forwards for all the others."""

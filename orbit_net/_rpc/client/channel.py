@@ -553,13 +553,18 @@ class Channel(compat.CallMaker, Openable):
         """
         effective = inherited_deadline.get()
         if timeout is not None or deadline is not None:
-            effective = earliest(self.timers.now(), effective, timeout, deadline)
+            try:
+                effective = earliest(self.timers.now(), effective, timeout, deadline)
+            except RuntimeError:  # trio's clock works only in its own loop
+                self.timers.check_home("a channel")
+                raise
         context = self.context if credentials is None else self.context.with_credentials(credentials)
         methods = context.methods
         # Hot path: read the cache directly, and call find() only on a miss.
         if compression is not None or (method := methods.known.get(name)) is None:
             method = methods.find(name, compression, cardinality)
         if method.timeout is not None:
+            self._owner.check_home()
             effective = earliest(self.timers.now(), effective, method.timeout)
         if self.tally is not None:
             watcher = self.tally.watch(watcher)

@@ -130,6 +130,8 @@ def _name(cls: Any) -> str:
 
 
 def _convert(message: object, cls: type[_Message]) -> _Message:
+    if isinstance(message, type):
+        raise TypeError(f"expected a message, not the class {message.__name__}")
     if (given := _name(type(message))) != _name(cls):
         raise TypeError(f"expected a {_name(cls)}, not a {given}")
     return cast("_Message", _CODEC.decode(_CODEC.encode(message, type(message)), cls))

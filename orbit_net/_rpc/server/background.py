@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from functools import partial
-from inspect import isawaitable
+from inspect import isawaitable, iscoroutinefunction, isroutine, unwrap
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -39,7 +39,12 @@ class Job:
     def __init__(self, function: Callable[[], object]) -> None:
         self._function = function
         # Not the repr of a partial: its arguments may be secrets.
-        self.name: str = getattr(getattr(function, "func", function), "__qualname__", type(function).__name__)
+        inner = getattr(function, "func", function)
+        self.name: str = getattr(inner, "__qualname__", type(function).__name__)
+        is_async = iscoroutinefunction(inner) or iscoroutinefunction(unwrap(inner)) or self.name.endswith("<lambda>")
+        if isroutine(inner) and not is_async:  # an endless one would hold the event loop
+            raise invalid_argument("a background job", self.name, "an async function")
+        self.ended = anyio.Event()
         self._outer, self._inner = anyio.CancelScope(), anyio.CancelScope()
         self._running: Running | None = None
         self._cancellation: Cancellation | None = None
@@ -50,7 +55,7 @@ class Job:
             raise invalid_argument("a background job", self.name, "an async function")
         await work
 
-    async def run(self, ready: Callable[[], Awaitable[None]] = checkpoint) -> None:
+    async def run(self, ready: Callable[[], Awaitable[None]]) -> None:
         """After ``ready()``, run the function until it ends or :meth:`cancel` has ended it."""
         try:
             with self._outer, self._inner:
@@ -62,12 +67,13 @@ class Job:
                 raise
         finally:
             self._running = None
+            self.ended.set()
             if self._cancellation is not None:
                 self._cancellation.end()
 
     def cancel(self, settings: ServerSettings) -> None:
-        """Cancel the job. Does not block."""
-        if self._running is None or settings.cancellation == "anyio":
+        """Cancel the job. Does not block. A second call also cancels its cleanup."""
+        if self._running is None or self._cancellation is not None or settings.cancellation == "anyio":
             self._outer.cancel()
         else:
             self._cancellation = Cancellation(
@@ -84,7 +90,7 @@ async def serve_beside(
     jobs: list[Job],
     settings: ServerSettings,
     drain: Callable[[], Awaitable[None]],
-    run: Callable[[Job], Awaitable[None]] = Job.run,
+    ready: Callable[[], Awaitable[None]] = checkpoint,
 ) -> None:
     """Await ``serve()`` in this task, then cancel the jobs. A job's error is raised after ``drain()``."""
     errors: list[Exception] = []
@@ -96,7 +102,7 @@ async def serve_beside(
 
     async def supervise(job: Job) -> None:
         try:
-            await run(job)
+            await job.run(ready)
         except Exception as error:  # noqa: BLE001 - the first is raised below, and the others are logged
             _log.error("the background job %s failed: shutting down", job.name, exc_info=bool(errors))
             errors.append(error)

@@ -455,24 +455,31 @@ async def test_node_fails_to_open_when_its_port_is_in_use(site, tmp_path):
             assert nodes["a"].stage is Stage.SERVING
 
 
-async def test_background_jobs_start_on_a_ready_node_and_end_with_it():
-    stages = []
+async def test_background_job_starts_on_a_ready_node_and_its_cleanup_can_call_actors():
+    seen = []
 
     async def endless():
-        stages.append(node.stage)
+        seen.append(node.stage)
         try:
+            node.leave()
             await anyio.sleep_forever()
         finally:
-            stages.append(node.stage)
-
-    async def interrupted():
-        await anyio.wait_all_tasks_blocked()
-        node.leave()
-        raise ConnectionLost("the node is leaving")
+            with anyio.CancelScope(shield=True):
+                seen.append(await node.actors.proxy(Counter, "x").add(1))
 
     async with OrbitNode(config()) as node:
-        await node.run(signals=(), background=[endless, interrupted])
-    assert stages == [Stage.SERVING, Stage.GONE]
+        node.register(Counter)
+        await node.run(signals=(), background=[endless])
+    assert seen == [Stage.SERVING, 1]
+
+
+async def test_plain_function_is_rejected_as_a_background_job_without_being_called():
+    def job():
+        pytest.fail("it would hold the event loop")
+
+    async with OrbitNode(config()) as node:
+        with pytest.raises(ConfigurationError, match="an async function"):
+            await node.run(signals=(), background=[job])
 
 
 async def test_failed_background_job_shuts_its_node_down():
@@ -488,4 +495,4 @@ async def test_failed_background_job_shuts_its_node_down():
 async def test_node_that_stops_before_it_is_ready_starts_no_background_job():
     async with OrbitNode(config()) as node:
         node.leave()
-        await node.run(signals=(), background=[pytest.fail])
+        await node.run(signals=(), background=[lambda: pytest.fail("started")])

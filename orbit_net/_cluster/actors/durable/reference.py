@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
@@ -126,7 +127,7 @@ class DurableRef(ActorRef):
 
     async def _retried(self, method: str, arguments: str, signature: inspect.Signature | None, header: Header) -> str:
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
-        node, timeout, started, attempts = self._host.node, self.timeout, self._host.timers.now(), 0
+        node, timeout, started, attempts = self._host.node, self.timeout, current_backend().clock(), 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         blocked = 0
         while True:
