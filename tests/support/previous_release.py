@@ -50,11 +50,18 @@ def failures(tree, tests, *options):
     command += ["-W", "ignore::pytest.PytestUnraisableExceptionWarning"]
     # The seed chooses the cases of the quick tier, and so those that the list has to name.
     environment = os.environ | {"PYTHONPATH": str(tree), "TEST_ORBIT_NET_SEED": "0"}
-    status = subprocess.run([*command, *options, *tests], cwd=tree, env=environment, check=False).returncode
+    done = subprocess.run(
+        [*command, *options, *tests], cwd=tree, env=environment, check=False, stdout=subprocess.PIPE, text=True
+    )
+    status, accepted = done.returncode, read_accepted(ACCEPTED.read_text("utf-8"))
     cache = tree / ".pytest_cache" / "v" / "cache" / "lastfailed"
     failed = set(json.loads(cache.read_text("utf-8"))) if cache.exists() else set()
     if status != (pytest.ExitCode.TESTS_FAILED if failed else pytest.ExitCode.OK):
-        sys.exit(f"pytest could not run the tests: exit status {status}")
+        sys.exit(f"{done.stdout}pytest could not run the tests: exit status {status}")
+    if all(any(covers(name, case) for name in accepted) for case in failed):  # their tracebacks would bury real ones
+        print(*(f"accepted failure: {case}" for case in sorted(failed)), done.stdout.splitlines()[-1], sep="\n")
+    else:
+        print(done.stdout)
     return failed
 
 
