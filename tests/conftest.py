@@ -13,6 +13,8 @@ from hypothesis import settings
 from support.platforms import WINDOWS, WINE
 from support.seeding import SEED, seed_randomness
 
+CPYTHON = sys.implementation.name == "cpython"
+
 collect_ignore = ["sdks", "web_clients"]  # each needs its own environment and network namespace: see the Makefile
 pytest_plugins = ["support.skips", "support.tiers"]
 
@@ -36,7 +38,7 @@ def pytest_report_header():
 def pytest_collection_modifyitems(items):
     """Skip the tests whose markers exclude this interpreter or system."""
     for item in items:
-        if sys.implementation.name != "cpython" and item.get_closest_marker("cpython"):
+        if not CPYTHON and item.get_closest_marker("cpython"):
             item.add_marker(pytest.mark.skip(reason="not applicable: about CPython itself"))
         for name, where, applies in (("posix", "on Windows", WINDOWS), ("wine_gap", "under Wine", WINE)):
             for marker in item.iter_markers(name):
@@ -44,10 +46,36 @@ def pytest_collection_modifyitems(items):
                 item.add_marker(pytest.mark.skipif(applies, reason=f"not applicable {where}: {reason}"))
 
 
-def pytest_collection_finish():
-    """Exempt the objects created during collection from garbage collection."""
-    gc.collect()
-    if sys.implementation.name == "cpython":
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Pause the garbage collector, which would scan the growing list of cases again and again."""
+    if CPYTHON:
+        gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+        _freeze_survivors()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item, nextitem):
+    """Keep the reports and imports of finished files out of later garbage collections."""
+    yield
+    if nextitem and nextitem.path != item.path:
+        _freeze_survivors()
+
+
+def pytest_sessionfinish():
+    """Collect what became garbage while it was frozen, so that an unclosed resource still warns."""
+    if CPYTHON:
+        gc.unfreeze()
+    _freeze_survivors()
+
+
+def _freeze_survivors():
+    if CPYTHON:
+        gc.collect()
         gc.freeze()
 
 
