@@ -168,21 +168,32 @@ def _oid(name):
 def _random_point():
     """Return a random scalar and the generator multiplied by it."""
     scalar = 1 + secrets.randbelow(_N - 1)
-    return scalar, reduce(_add, (_doubled(bit) for bit in range(256) if scalar >> bit & 1))
+    return scalar, _sum(*(_doubled(bit) for bit in range(256) if scalar >> bit & 1))
 
 
 @cache
 def _doubled(times):
-    return _add(_doubled(times - 1), _doubled(times - 1)) if times else _G
-
-
-def _add(one, other):
-    """Add two points. The sum is never the point at infinity, because scalars are below the order."""
-    (x1, y1), (x2, y2) = one, other
-    rise, run = (3 * x1 * x1 - 3, 2 * y1) if one == other else (y2 - y1, x2 - x1)
-    slope = rise * pow(run, -1, _P) % _P
-    x = (slope * slope - x1 - x2) % _P
+    if not times:
+        return _G
+    x1, y1 = _doubled(times - 1)
+    slope = (3 * x1 * x1 - 3) * pow(2 * y1, -1, _P) % _P
+    x = (slope * slope - 2 * x1) % _P
     return x, (slope * (x1 - x) - y1) % _P
+
+
+def _sum(first, *others):
+    """Add distinct doublings of the generator in Jacobian coordinates, which need only one modular inverse.
+
+    No step adds a point to itself or to its negative, because scalars are below the order.
+    """
+    x, y, z = *first, 1
+    for x2, y2 in others:
+        run, rise = (x2 * z**2 - x) % _P, (y2 * z**3 - y) % _P
+        scaled, cube = x * run**2 % _P, run**3 % _P
+        x = (rise**2 - cube - 2 * scaled) % _P
+        y, z = (rise * (scaled - x) - y * cube) % _P, z * run % _P
+    inverse = pow(z, -1, _P)
+    return x * inverse**2 % _P, y * inverse**3 % _P
 
 
 def _aes_cbc(key, iv, plain):
