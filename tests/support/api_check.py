@@ -196,10 +196,16 @@ def _check_config(key, variable):
 
 def _is_unknown(name, load):
     """Return whether ``load`` rejects ``name`` in the same words as a name that never existed."""
+    wording = _wording_if_unknown(name, load)
+    return any(name + wording in text for text in _errors(load, name))
+
+
+@cache  # each release lists the same names, and the search for a similar name is slow
+def _wording_if_unknown(name, load):
     invented = f"{name}_invented"
     [wording] = [text.rpartition(invented)[2].split(";")[0] for text in _errors(load, invented) if invented in text]
     assert wording.strip(), f"cannot recognise the error for the unknown name {invented}"
-    return any(name + wording in text for text in _errors(load, name))
+    return wording
 
 
 def _errors(load, name):
