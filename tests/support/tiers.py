@@ -16,6 +16,7 @@ depend on what is installed. ``make slow`` checks this by comparing the files th
 
 import re
 from collections import defaultdict
+from functools import cache
 from hashlib import blake2b
 from pathlib import Path
 
@@ -26,6 +27,8 @@ from support.seeding import SEED
 TESTS = Path(__file__).parents[1]
 SLOW_FOLDERS = ("interop/", "system/chaos/")
 """Folders that the quick tier does not even import."""
+SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress)\b", re.MULTILINE)
+"""Nor does it import a file that is marked as a whole."""
 ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
 """Folders whose subject differs between the event loops."""
 SAMPLE_ABOVE = 24
@@ -41,7 +44,12 @@ def pytest_addoption(parser):
 
 
 def pytest_ignore_collect(collection_path, config):
-    return (config.getoption("tier") in ("quick", "windows") and _is_in(collection_path, SLOW_FOLDERS)) or None
+    tier = config.getoption("tier")
+    if tier in ("quick", "windows") and _is_in(collection_path, SLOW_FOLDERS):
+        return True
+    if tier == "quick" and collection_path.match("test_*.py") and SLOW_FILE.search(collection_path.read_bytes()):
+        return True
+    return None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -102,5 +110,6 @@ def _shuffled(name):
     return blake2b(f"{SEED} {name}".encode()).digest()
 
 
+@cache
 def _is_in(path, folders):
     return TESTS in path.parents and f"{path.relative_to(TESTS).as_posix()}/".startswith(folders)
