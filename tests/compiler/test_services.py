@@ -227,7 +227,6 @@ def _shop(services: ModuleType, shop: ModuleType, haggle: Any) -> Any:
     return Shop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["coroutine", "generator"])
 async def test_generated_stub_and_service_handle_all_four_rpc_kinds(
     services: ModuleType, shop: ModuleType, load: Any, form: str

@@ -3,7 +3,7 @@
 Each case is in exactly one tier; without the option all cases run. The slow tier has:
 
 - the tests marked ``slow`` or ``stress``, and the folders in :data:`SLOW_FOLDERS`;
-- of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS`;
+- of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`;
 - of a test with many combinations of parameters, all but a sample in which each value occurs.
 
 ``--tier=windows`` is the quick tier plus the tests marked ``windows``.
@@ -31,6 +31,19 @@ SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress)\b", 
 """Nor does it import a file that is marked as a whole."""
 ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
 """Folders whose subject differs between the event loops."""
+NETWORK_LAYER = (
+    "cluster/actors/test_connection_service.py",
+    "cluster/raft/test_grpc_transport.py",
+    "cluster/transactions/test_grpc_transport.py",
+    "cluster/transactions/test_orbit_docs_examples.py",
+    "cluster/transactions/test_service.py",
+    "compiler/test_services.py",
+    "rpc/client/test_pool",
+    "rpc/client/test_transport_config.py",
+    "rpc/client/test_transports.py",
+    "rpc/services/health/",
+)
+"""Path prefixes of the core: streaming, health, the transaction and Raft transports, the pool and generated code."""
 SAMPLE_ABOVE = 24
 """The number of cases above which a test is sampled."""
 LOOP = "anyio_backend"
@@ -41,6 +54,12 @@ def pytest_addoption(parser):
     parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N of the selected cases")
     parser.addoption("--one-loop", default="", metavar="REGEX", help="run matching cases marked slow on one loop each")
     parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
+
+
+def pytest_configure():
+    for prefix in ALL_LOOPS + NETWORK_LAYER:
+        if not any(TESTS.glob(f"{prefix}*")):
+            raise pytest.UsageError(f"{__file__} lists {prefix}, which does not exist")
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -92,7 +111,7 @@ def quick_cases(items):
 
 def _sample(cases):
     """Yield each case of one test that adds something to those before it, in a shuffled order."""
-    all_loops, seen = _is_in(cases[0].path, ALL_LOOPS), set()
+    all_loops, seen = _is_in(cases[0].path, ALL_LOOPS + NETWORK_LAYER), set()
     for case in sorted(cases, key=lambda case: _shuffled(case.nodeid)):
         values = _values(case, loops=all_loops)
         features = set(values) if len(cases) > SAMPLE_ABOVE else {tuple(values)}
