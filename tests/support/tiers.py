@@ -4,7 +4,8 @@ Each case is in exactly one tier; without the option all cases run. The slow tie
 
 - the tests marked ``slow`` or ``stress``, and the folders in :data:`SLOW_FOLDERS`;
 - of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`;
-- of a test with many combinations of parameters, all but a sample in which each value occurs.
+- of a test with many combinations of parameters, all but a sample in which each value occurs;
+- of an async test, all but :data:`ASYNC_CASES` cases, except in those two lists and if it depends on the interpreter.
 
 ``--tier=windows`` is the quick tier plus the tests marked ``windows``.
 
@@ -18,6 +19,8 @@ import re
 from collections import defaultdict
 from functools import cache
 from hashlib import blake2b
+from inspect import iscoroutinefunction
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -46,6 +49,10 @@ NETWORK_LAYER = (
 """Path prefixes of the core: streaming, health, the transaction and Raft transports, the pool and generated code."""
 SAMPLE_ABOVE = 24
 """The number of cases above which a test is sampled."""
+ASYNC_CASES = 2
+"""The size of the sample of an async test. Its cases are expensive: most start a server or a cluster."""
+INTERPRETER = re.compile(r"/sync/|/test_(host_loop|letting_go|macos|reference_cycles|threads|windows)\.py")
+"""With the markers ``cpython`` and ``jit``, the tests that depend on the interpreter or the system."""
 LOOP = "anyio_backend"
 
 
@@ -106,7 +113,17 @@ def quick_cases(items):
         marked = item.get_closest_marker("slow") or item.get_closest_marker("stress")
         if not marked and not _is_in(item.path, SLOW_FOLDERS):
             tests[item.nodeid.partition("[")[0]].append(item)
-    return {item for cases in tests.values() for item in _sample(cases)}
+    return {item for cases in tests.values() for item in islice(_sample(cases), _limit(cases[0]))}
+
+
+def _limit(case):
+    """Return the most cases that the quick tier takes from the test of ``case``, or None for no limit."""
+    is_exempt = (
+        _is_in(case.path, ALL_LOOPS + NETWORK_LAYER)
+        or INTERPRETER.search(case.nodeid)
+        or any(marker.name in ("cpython", "jit") for marker in case.iter_markers())
+    )
+    return ASYNC_CASES if iscoroutinefunction(case.function) and not is_exempt else None
 
 
 def _sample(cases):
