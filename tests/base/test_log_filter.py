@@ -236,6 +236,7 @@ async def test_unknown_method_path_cannot_forge_lines_in_a_users_logger(log):
     check(log())
 
 
+@pytest.mark.slow
 async def test_node_and_actor_names_cannot_forge_log_lines(log):
     names = [NodeId(f"{name}{FORGED}") for name in "ab"]
     infos = [NodeInfo(name, name.key[0], 1, NodeCapabilities((FORGED,))) for name in names]

@@ -40,6 +40,7 @@ def test_every_release_has_a_recorded_public_api_baseline():
     assert releases <= {path.name for path in LISTS if read_lines(path)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", LISTS, ids=lambda path: path.stem)
 def test_public_api_recorded_for_each_release_is_still_compatible(path):
     internal = path.with_name(path.name.replace("api-", "internal-"))
@@ -48,6 +49,7 @@ def test_public_api_recorded_for_each_release_is_still_compatible(path):
     assert not problems, "\n".join([f"{path.name} no longer holds (see docs/reference/compatibility.md):", *problems])
 
 
+@pytest.mark.slow
 def test_every_new_public_name_is_in_a_recorded_api_baseline(current, request):
     added = current.difference(*map(read_lines, LISTS))
     if request.config.getoption("record"):
@@ -56,6 +58,7 @@ def test_every_new_public_name_is_in_a_recorded_api_baseline(current, request):
         assert not added, "\n".join([f"These would be public for ever. If you mean that, run {RECORD}", *sorted(added)])
 
 
+@pytest.mark.slow
 @pytest.mark.posix("the recorded default signals lack Ctrl-Break")
 def test_public_api_default_values_match_the_recorded_baseline(current, request):
     defaults = sorted(default_lines(current))

@@ -94,6 +94,7 @@ VALUES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", VALUES)
 async def test_key_value_store_of_old_releases_keeps_its_values_and_accepts_writes(tmp_path, release):
     folder, expected = unpack(release, tmp_path) / "raft", dict(VALUES[release])
@@ -163,6 +164,7 @@ def test_transaction_logs_of_an_old_release_are_read_after_a_crash(tmp_path):
         assert read_votes(folder) == Stored({TEXT: "1", KEYLESS: "2"}, votes, ((KEYLESS, ids[1]),), {(NODE, 0): 1_000})
 
 
+@pytest.mark.slow
 async def test_2pc_votes_logged_by_an_old_release_commit_with_a_decision_and_abort_without(tmp_path):
     folder, resolver = unpack("18dab76-crashed", tmp_path) / "tx", StaticNodeResolver([])
     node = TransactionNode(NODE, resolver, directory=folder, config=RESEND, participant_config=ASK)
@@ -173,6 +175,7 @@ async def test_2pc_votes_logged_by_an_old_release_commit_with_a_decision_and_abo
         assert [node.state(actor) for actor in (TEXT, account("-7"), KEYLESS)] == [4, 5, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", SAME_CONTENT)
 async def test_2pc_decision_logged_by_an_old_release_resolves_the_in_doubt_participant(tmp_path, release):
     class Account:
@@ -230,6 +233,7 @@ async def assert_keys(address):
             assert (response.granted_ttl, response.keys) == (3600, [key])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", SAME_CONTENT)
 async def test_a_key_space_snapshot_has_its_keys_and_leases(tmp_path, release):
     keyspace = read_backup(unpack(release, tmp_path) / "keys.snapshot")

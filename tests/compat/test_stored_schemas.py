@@ -17,6 +17,7 @@ from support.stored_actors import ACTORS
 RECORDS = Path(__file__).parent / "data" / "schemas-1.jsonl"
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_schemas_in_format_1_match_the_unchanged_classes_and_refuse_a_changed_one(actor_cluster):
     store, lines = MemoryStore(), RECORDS.read_bytes().splitlines()

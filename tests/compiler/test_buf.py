@@ -34,6 +34,7 @@ def _buf(*arguments):
     subprocess.run([node_tool("buf"), *arguments], env=environment, check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", CONFIGS)
 def test_gen_finds_the_modules_and_honours_their_excludes(here, imported, config):
     here.add(PROTOS | CONFIGS[config])

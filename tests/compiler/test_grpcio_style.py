@@ -160,6 +160,7 @@ def test_comments_stay_text_and_every_file_is_valid_python(project):
     assert documented == ["Item", "ShopStub", "ShopServicer", "Get"]
 
 
+@pytest.mark.slow
 def test_grpcio_style_codegen_checks_and_prunes_only_its_own_output_files(project, capsys):
     for name in ("styled/shop.proto", "styled-dir/in/x-y.proto"):
         Path("protos", name).write_text('syntax = "proto3"; package styled;')

@@ -38,6 +38,7 @@ def test_proto_comments_and_deprecation_options_appear_on_generated_classes():
         legacy.Old()
 
 
+@pytest.mark.slow
 def test_protoc_plugin_generates_the_same_messages_as_the_built_in_compiler(tmp_path):
     for name, text in {**corpus(0).files, LEGACY.name: LEGACY.read_text("utf-8")}.items():
         (tmp_path / name).write_text(text, encoding="utf-8")

@@ -196,6 +196,7 @@ def test_comments_with_quotes_and_control_characters_generate_valid_code(gen: Ge
     assert imported("a.services").SStub.__doc__ == "four\\x0c"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "renamed"),
     [
@@ -223,6 +224,7 @@ def test_codegen_renames_a_colliding_or_invalid_identifier_and_prints_the_new_na
     assert set(renamed.values()) <= set(members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("packages", "module", "name"),
     [
@@ -260,6 +262,7 @@ USES_ALL = """import "google/protobuf/timestamp.proto";
     repeated float old = 102 [deprecated = true]; }}"""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hidden_by", ["fields", "packages"])
 def test_fields_and_subpackages_do_not_shadow_imports_of_generated_code(
     gen: Gen, imported: Import, hidden_by: str

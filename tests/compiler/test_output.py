@@ -38,6 +38,7 @@ def _files() -> set[str]:
     return {path.as_posix() for path in Path("out").rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 def test_gen_and_prune_leave_handwritten_files_untouched(run: Run) -> None:
     """Somebody's modules, packages and data are as they were, also after ``--prune``; an __init__.py serves as ours."""
     theirs = {"out/__init__.py": "", "out/b/__init__.py": "x = 1\n", "out/b/m.py": "", "out/d/__init__.py": "y = 1\n"}
@@ -63,6 +64,7 @@ def test_gen_writes_nothing_if_it_would_overwrite_a_handwritten_file(run: Run, o
     assert theirs.read_text("utf-8") == "x = 1\n"
 
 
+@pytest.mark.slow
 def test_output_of_a_deleted_proto_is_reported_stale_and_pruned_on_request(run: Run) -> None:
     run()
     Path("out/b/__pycache__").mkdir()

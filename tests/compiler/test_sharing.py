@@ -17,6 +17,7 @@ def _uses(package, kind):
     return f'package {package}; import "google/protobuf/{kind.lower()}.proto"; {message}'
 
 
+@pytest.mark.slow
 def test_second_codegen_run_keeps_the_well_known_types_and_type_registry_of_the_first(here, imported):
     here.add({"one/api.proto": _uses("first", "Empty"), "two/api.proto": _uses("second", "Any")})
     assert here.gen("one") == here.gen("two") == here.gen("--check", "one") == here.gen("--check", "two") == 0
@@ -68,6 +69,7 @@ def test_codegen_run_that_cannot_find_a_proto_of_a_shared_package_writes_nothing
     assert imported("p").__all__ == ["A", "B"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keep_old_file", [False, True])
 def test_codegen_succeeds_after_messages_move_to_another_proto_file(here, keep_old_file):
     here.add(dict.fromkeys(["old.proto", "new.proto"], "package p; message A {} service S {}"))

@@ -103,6 +103,7 @@ def test_ending_a_call_locally_cancels_its_handler(grpc, channel, service, how):
     assert service.events.get() == "cancelled"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_calls_end_alike_with_and_without_a_cancel_scope(seed, target, service, monkeypatch, caplog):
     def outcome(how, payload):

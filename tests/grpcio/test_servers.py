@@ -88,6 +88,7 @@ PLAIN = echo(
 )
 
 
+@pytest.mark.slow
 @both_servers
 async def test_server_runs_synchronous_handlers_of_all_four_rpc_kinds(aio):
     async with serving(PLAIN, aio=aio, compression=grpc.Compression.Gzip) as (_, stub):
@@ -350,6 +351,7 @@ async def test_certificate_is_chosen_by_name_and_replaced_by_the_fetcher():
         assert (await failure_of(call("a.test")))[0] is Status.UNAVAILABLE
 
 
+@pytest.mark.slow
 async def test_channel_matches_the_common_name_of_a_certificate_without_dns_names():
     authority = Authority()
     pair = authority.issue("old.test", hosts=None)

@@ -40,6 +40,7 @@ def serve(calls):
     return served
 
 
+@pytest.mark.slow
 @seeds
 @pytest.mark.parametrize("load", [1.3, 2, 5])
 def test_overloaded_queue_serves_in_order_and_leaves_time_for_the_network(seed, load):
@@ -82,6 +83,7 @@ def limit_calls(times, duration, slots, timeout):
     return results
 
 
+@pytest.mark.slow
 @seeds
 @pytest.mark.parametrize("timeout", [1, None])
 @pytest.mark.parametrize(("load", "hits"), [(1.3, 0), (2, 0), (5, 0), (2, 0.7)])
@@ -92,6 +94,7 @@ def test_adaptive_limit_keeps_a_pool_busy_and_its_calls_in_time(seed, load, hits
     assert sum(at > 5 and 0.001 < latency < 1 for at, latency in results) > 0.9 * 1_500
 
 
+@pytest.mark.slow
 @seeds
 @pytest.mark.parametrize(
     ("duration", "slots", "timeout"),
@@ -111,6 +114,7 @@ def test_adaptive_limit_sheds_nothing_without_a_queue(seed, duration, slots, tim
     )
 
 
+@pytest.mark.slow
 @seeds
 @pytest.mark.parametrize("later", [0.04, 0.8])
 @pytest.mark.parametrize("slow", [0.8, 10])

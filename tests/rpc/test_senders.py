@@ -95,6 +95,7 @@ async def test_handler_that_waits_for_room_is_not_woken_before_it_has_suspended(
     assert watch.early == 0
 
 
+@pytest.mark.slow
 async def test_paused_readers_do_not_hold_up_large_replies_of_other_calls():
     class Files(Echo):
         async def count(self, request):

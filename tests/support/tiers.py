@@ -7,7 +7,8 @@ Each case is in exactly one tier; without the option all cases run. The slow tie
 - of a test with many combinations of parameters, all but a sample in which each value occurs;
 - of an async test, all but :data:`ASYNC_CASES` cases, except in those two lists and if it depends on the interpreter.
 
-``--tier=windows`` is the quick tier plus the tests marked ``windows``.
+``--tier=windows`` is the quick tier plus the tests marked ``windows``. ``--one-loop`` spares the tests marked
+``slow(all_loops=True)``.
 
 The loop and the sample follow from the test's name and ``TEST_ORBIT_NET_SEED``.
 
@@ -84,7 +85,8 @@ def pytest_collection_modifyitems(config, items):
     yield
     pattern, chosen = config.getoption("one_loop"), {}
     for item in sorted(items, key=lambda item: _shuffled(item.nodeid)):
-        is_shared = pattern and item.get_closest_marker("slow") and re.search(pattern, item.nodeid)
+        slow = item.get_closest_marker("slow")
+        is_shared = pattern and slow and not slow.kwargs.get("all_loops") and re.search(pattern, item.nodeid)
         chosen.setdefault((item.nodeid.partition("[")[0], *_values(item, loops=False)) if is_shared else item, item)
     kept = set([*chosen.values()][:: config.getoption("sample")])
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])

@@ -174,6 +174,7 @@ def test_no_fixture_holds_a_deadline_while_its_test_runs() -> None:
     assert found == []
 
 
+@pytest.mark.slow
 def test_pytest_sample_option_selects_a_repeatable_share_of_the_tests(tmp_path):
     (tmp_path / "test_cases.py").write_text(CASES)
     collect = [tmp_path, "-p", "support.tiers", "--co", "-q", "-k", "product", "--sample=5"]

@@ -66,6 +66,7 @@ async def test_outlier_ejection_is_counted_by_rule_and_cleared_on_channel_close(
         assert counted(told, f"{OUTLIERS}enforced_success_rate") == {labels: 0}
 
 
+@pytest.mark.slow
 async def test_outlier_over_the_ejection_limit_is_counted_as_overflow():
     detection = OutlierDetection(
         interval=0.2,

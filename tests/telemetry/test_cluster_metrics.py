@@ -111,6 +111,7 @@ def test_in_doubt_gauges_track_votes_until_their_decision():
     assert doubts() == {"orbit.transactions.in_doubt": 0, "orbit.transactions.in_doubt_since": 0}
 
 
+@pytest.mark.slow
 async def test_raft_metrics_show_the_leader_commits_and_snapshots():
     with Metrics() as metrics:
         async with running(config=replace(CONFIG, snapshot_threshold=10)) as members:

@@ -1,5 +1,7 @@
 """Metric instruments: buckets, names and the limit on label sets."""
 
+import pytest
+
 from orbit_net._base.observe.histogram import LATENCIES, SIZES, Histogram
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 from orbit_net.telemetry.registry import Cells
@@ -20,6 +22,7 @@ def test_keys_with_the_same_labels_share_a_metric_cell():
     assert cells.by_labels == {("a",): [1, 2], ("b",): [3]}
 
 
+@pytest.mark.slow
 def test_label_sets_over_the_limit_share_one_overflow_cell():
     cells = Cells(lambda _: [], 3)
     for number in range(100_000):

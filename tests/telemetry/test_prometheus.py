@@ -29,6 +29,7 @@ async def test_metrics_server_exports_call_and_python_runtime_metrics():
     assert "python_info" in page
 
 
+@pytest.mark.slow
 async def test_metrics_server_exports_a_custom_registry_without_duplicates():
     registry = CollectorRegistry()
     Counter("jobs", "Jobs", registry=registry).inc(7)
@@ -45,6 +46,7 @@ async def test_metrics_server_exports_a_custom_registry_without_duplicates():
     assert "python_info" not in page
 
 
+@pytest.mark.slow
 async def test_metrics_page_rendered_in_chunks_equals_the_whole_page():
     with Metrics() as metrics:
         async with running() as (_, _, stub):

@@ -317,6 +317,7 @@ def test_blocking_call_is_observed_in_the_context_of_its_thread():
     assert seen == {"client": "mine", "server": "none"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [each[0] for each in KINDS], ids=[each[-1] for each in KINDS])
 async def test_call_cancelled_at_any_checkpoint_emits_at_most_one_end_event(make):
     async def scenario(knife):

@@ -52,6 +52,7 @@ from support.txnet import BankAccount, account, bank, transfer
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_invocations_and_activations_emit_events_with_their_outcomes():
     with Witness() as witness:
         async with cluster("n1", "c1") as ([node, caller], _):
@@ -91,6 +92,7 @@ class Relay(Ledger):
         return await self.node.ref("Relay", key).invoke("read")
 
 
+@pytest.mark.slow
 async def test_trace_context_propagates_through_forwarded_and_nested_actor_calls():
     trace = ContextVar("trace", default="")
     seen = []
@@ -159,6 +161,7 @@ def phases(witness, identity):
     }
 
 
+@pytest.mark.slow
 async def test_transaction_phases_are_emitted_on_coordinator_and_participants():
     with Witness(TransactionPhase) as witness:
         async with bank("a", "b") as nodes:
@@ -211,6 +214,7 @@ async def test_trace_context_set_at_begin_reaches_every_transaction_phase():
     assert all(event.fields == [("traceparent", event.transaction_id.id)] for event in witness.events)
 
 
+@pytest.mark.slow
 async def test_recovered_transaction_emits_recovery_events_with_its_trace_context():
     """After a restart a coordinator tells what it goes on with, and participants what they are in doubt of.
 

@@ -15,7 +15,7 @@ from support.event_recorder import Witness, check_events
 from support.memory import in_memory
 from support.settle import stand_still
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
 CALLS = 60
 TURN = 0.0005

@@ -131,6 +131,7 @@ class Placed:
 NODES = pytest.mark.parametrize("names", [("n1",), ("n1", "n2"), ("n1", "n2", "n3")], ids=len)
 
 
+@pytest.mark.slow(all_loops=True)
 @anyio_only
 @NODES
 @pytest.mark.parametrize("method", ["walk", "walk_in_a_group"])
@@ -143,6 +144,7 @@ async def test_cyclic_actor_call_chain_is_rejected_on_any_number_of_nodes(names,
             assert await first.ref("Step", keys[0]).invoke(method, keys[1:]) == "end"
 
 
+@pytest.mark.slow(all_loops=True)
 @anyio_only
 @NODES
 async def test_activation_hook_cannot_call_the_actor_whose_call_triggered_the_activation(names):
@@ -156,6 +158,7 @@ async def test_activation_hook_cannot_call_the_actor_whose_call_triggered_the_ac
         assert Step.seen[1:] == ["here"]
 
 
+@pytest.mark.slow(all_loops=True)
 @anyio_only
 @NODES
 async def test_deactivation_hook_may_call_its_last_caller_but_not_its_own_actor(names):
@@ -171,6 +174,7 @@ async def test_deactivation_hook_may_call_its_last_caller_but_not_its_own_actor(
         assert "is itself waiting for this call" in Step.seen[1]
 
 
+@pytest.mark.slow(all_loops=True)
 @anyio_only
 @NODES
 async def test_task_that_outlives_its_turn_may_call_its_own_actor(names):

@@ -57,6 +57,7 @@ async def pay_all(client, *payments):
     return errors
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("hosts", ["n1 n1", "n1 n2", "n1 n2 n3", "n1 n2 n1 n2"])
 async def test_deadlock_fails_one_call_with_a_retryable_error_naming_the_cycle(hosts, caplog):
     async with wallets(*hosts.split()) as (client, keys):
@@ -75,11 +76,13 @@ async def test_deadlock_through_intermediate_actors_is_detected():
         assert str(error).count(" -> ") == 4
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_long_wait_without_a_cycle_is_not_rejected():
     async with wallets("n1", "n2", "n3") as (client, [a, b, c]):
         assert await pay_all(client, (c, [], 10), (b, [c], 1), (a, [b], 2)) == []
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_actor_call_from_a_background_task_is_not_detected_as_a_deadlock():
     async with wallets("n1", "n2") as (client, [a, b]), anyio.create_task_group() as Wallet.tasks:
         await client.ref("Wallet", a).invoke("pay_in_background", b)

@@ -165,6 +165,7 @@ async def test_departed_node_is_probed_at_maximum_backoff_until_removed():
         assert wires.connects.count("n1:1") - asked <= 1
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("delay", [0, 10, 40])
 async def test_invocation_forwarded_back_to_a_draining_node_runs_once_without_delay(delay):
     """n3 believes that n2 is down, so it forwards to n1, n1 to n2, and n2 to n3."""
@@ -200,6 +201,7 @@ async def test_drain_does_not_wait_for_a_cancelled_forwarded_call():
             assert n1.status is NodeStatus.STOPPED
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_drain_does_not_wait_for_a_stream_that_closed_before_its_headers(monkeypatch):
     send = ServerStream.send_initial_metadata
 

@@ -99,6 +99,7 @@ def keys_ranked(order):
             yield number
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("announced", [False, True])
 async def test_returned_node_activates_an_actor_only_after_the_fallback_host_releases_it(announced):
     key = next(keys_ranked("ba"))
@@ -118,6 +119,7 @@ async def test_returned_node_activates_an_actor_only_after_the_fallback_host_rel
     assert seen == ["b1", "a2", "b3" if announced else "a3", "b4", "b5", "a6"]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_actor_moves_to_a_node_with_higher_placement_priority_when_that_node_restarts():
     key = next(keys_ranked("abc"))
     async with running("abc") as nodes:
@@ -130,6 +132,7 @@ async def test_actor_moves_to_a_node_with_higher_placement_priority_when_that_no
         assert await nodes.deposit("b", key) == "b2"
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_actor_is_not_activated_elsewhere_until_its_method_on_the_draining_node_finishes():
     key = next(keys_ranked("ba"))
     async with running("ab") as nodes, anyio.create_task_group() as tasks:
@@ -141,6 +144,7 @@ async def test_actor_is_not_activated_elsewhere_until_its_method_on_the_draining
         assert await nodes.deposit("a", key) == "a2"
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_actor_placed_off_a_full_node_is_not_duplicated_when_that_node_regains_capacity():
     keys = keys_ranked("ab")
     first, second = next(keys), next(keys)

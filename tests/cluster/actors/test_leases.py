@@ -87,6 +87,7 @@ async def test_node_keeps_its_etcd_lease_when_each_request_takes_a_quarter_of_th
         assert members.nodes["n1"].directory.lease == lease
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_wall_clock_jump_is_logged_once_and_does_not_affect_the_lease(shelf, caplog):
     async with leased(book_on(shelf), {"n1": LEASE}) as members:
         lease = members.nodes["n1"].directory.lease
@@ -123,6 +124,7 @@ async def test_each_activation_gets_a_larger_fencing_token(shelf):
         assert shelf.lives[ref.reference].count("closed") == 3, "what lost its lease writes nothing more"
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("cancel", [True, False])
 async def test_lease_loss_during_a_method_raises_connection_lost_to_the_caller(shelf, cancel):
     settings = ActorSettings(cancel_lost=cancel)
@@ -209,6 +211,7 @@ async def test_actor_assigned_under_another_lease_of_the_node_is_not_activated(s
         assert await ref.invoke("write", "b") == 1
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_message_for_another_node_incarnation_is_rejected_and_retried(shelf):
     async with leased(book_on(shelf), {"n1": LEASE, "c1": 600}) as members:
         host, caller = members.nodes["n1"], members.nodes["c1"]
@@ -222,6 +225,7 @@ async def test_message_for_another_node_incarnation_is_rejected_and_retried(shel
         assert link is caller._links.get(host.node_id)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_node_that_regains_capacity_during_lookup_acquires_ownership_before_activating_an_actor(shelf):
     async with leased(book_on(shelf), {"n1": 600, "c1": 600}, actors=ActorSettings(max_actors=1)) as members:
         host, caller = members.nodes["n1"], members.nodes["c1"]
@@ -238,6 +242,7 @@ async def test_node_that_regains_capacity_during_lookup_acquires_ownership_befor
         assert shelf.lives[ref.reference] > [0]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_call_to_an_unknown_method_leaves_no_ownership_key_in_etcd(shelf):
     async with leased(book_on(shelf), {"n1": LEASE, "c1": 600}) as members:
         for node in members.nodes.values():

@@ -35,6 +35,7 @@ def test_memory_quota_caps_each_client_node_and_stream():
     assert allowance.take(10_000, 0), "another stream of the same peer"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("greedy", [1, 10, 100, 900])
 def test_greedy_clients_leave_memory_quota_for_later_clients_and_nodes(greedy):
     budget = Budget(MOST_UNANSWERED)
@@ -115,6 +116,7 @@ def test_decoded_arguments_never_use_more_memory_than_the_quota_charges(argument
     assert memory(json.loads(text), set()) + text.__sizeof__() <= charged
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "most"),
     [
@@ -171,6 +173,7 @@ class Node:
             self.guests.leave(actor.client, actor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("quiet", "most"), [(True, 500), (False, 667)])
 def test_one_client_cannot_take_all_activation_slots(quiet, most):
     """It gets half of them while its actors are idle, and two thirds otherwise."""

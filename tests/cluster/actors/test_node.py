@@ -119,6 +119,7 @@ async def test_routed_message_visits_each_hop_and_looping_routes_are_rejected():
         assert await caller.ref("Ledger", key).invoke("read") == 1
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_forwarding_loop_between_two_nodes_stops_after_64_deliveries():
     async with cluster("n1", "n2", "c1") as ([first, second, caller], _):
         [key] = owned_by(first)
@@ -202,6 +203,7 @@ async def test_call_to_a_down_peer_is_retried_until_its_timeout():
         assert values == [1]
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.usefixtures("virtual_time")
 async def test_timeout_after_a_lost_response_reports_that_the_call_may_have_run():
     async with cluster("n1", "c1") as ([_node, caller], wires):
@@ -243,6 +245,7 @@ async def test_cancelled_call_leaves_no_pending_request_or_timer_on_the_peer_con
         assert await caller.ref("Ledger", "a").invoke("add", 1) == 1
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_draining_under_load_moves_actors_and_loses_no_call():
     async with cluster("n1", "n2", "n3", "c1") as ([first, second, third, caller], _):
         keys = owned_by(first, count=5) + owned_by(second, count=2)
@@ -280,6 +283,7 @@ async def test_draining_under_load_moves_actors_and_loses_no_call():
             assert node.directory.cached_owner(node.ref("Ledger", keys[0]).reference) == first.node_id
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_response_is_accepted_after_its_node_was_reported_stopped():
     async with cluster("n1", "n2", "c1") as ([first, second, caller], _):
         [key] = owned_by(first)

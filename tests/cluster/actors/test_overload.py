@@ -136,6 +136,7 @@ async def invoke(caller, keys, expected):
     assert totals == dict.fromkeys(keys, expected)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("where", ["another node", "the full node", "a third node"])
 @pytest.mark.parametrize("options", [{"limits": {"n1": 3}}, {"actors": ActorSettings(max_actors=3 * MANY)}], ids=str)
 async def test_actors_overflow_from_a_full_node_to_another_without_duplicates(where, options):

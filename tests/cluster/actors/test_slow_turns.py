@@ -42,6 +42,7 @@ async def test_slow_turn_is_logged_once_and_listed_while_it_runs(caplog):
     assert caplog.text.count("slow turn: Cart/a.add has been running") == 1
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(("key", "name"), [("a", "add"), ("stuck", "on_activate")])
 async def test_actor_turn_is_cancelled_at_its_time_limit_and_the_actor_serves_again(key, name):
     async with cluster("n1", "c1", actor=Cart, actors=ActorSettings(max_turn=2)) as ([_, client], _):

@@ -86,6 +86,7 @@ def swap(node):
     node.register(Wild, factory=make)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("name", CONTAINED)
 @pytest.mark.parametrize("hook", HOOKS)
 async def test_exception_in_any_actor_hook_fails_only_that_invocation(hook, name, caplog):

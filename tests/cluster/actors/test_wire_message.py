@@ -114,6 +114,7 @@ def test_invocations_and_results_of_any_size_take_the_fast_decode_path(method, a
         assert type(WireMessage.FromString(message.SerializeToString())) is WireMessage
 
 
+@pytest.mark.slow
 @given(st.integers(-(2**63), 2**63 - 1))
 @example(0)
 def test_actor_call_cancellation_encodes_as_only_a_message_id_and_a_flag(number):
@@ -141,6 +142,7 @@ class Watching:
         return message
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.anyio
 async def test_interceptors_of_actor_calls_see_ordinary_protobuf_messages():
     asking, asked = Watching(), Watching()
@@ -152,6 +154,7 @@ async def test_interceptors_of_actor_calls_see_ordinary_protobuf_messages():
             await node.drain()
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.anyio
 async def test_custom_server_codec_is_used_to_decode_actor_messages():
     types = set()

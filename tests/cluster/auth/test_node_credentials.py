@@ -88,6 +88,7 @@ def certified(directory, authority, name, hosts=()):
     return files, ClusterSecurity(tls=files.config())
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_client_certificate_from_cluster_ca_cannot_impersonate_a_node(tmp_path):
     authority = Authority()
     secured = [certified(tmp_path, authority, name)[1] for name in NAMES]

@@ -131,6 +131,7 @@ async def test_replayed_or_tampered_secret_proof_is_denied(other):
     assert caught.value.status is Status.PERMISSION_DENIED
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_repeated_failed_secret_handshakes_are_logged_once(caplog):
     visitors = Visitors(secured(NEW).service)
     for _ in range(5):
@@ -140,6 +141,7 @@ async def test_repeated_failed_secret_handshakes_are_logged_once(caplog):
     assert ["secret handshake" in line for line in lines] == [True]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_nodes_one_step_apart_in_a_secret_rotation_can_connect():
     steps = [(OLD,), (OLD, NEW), (NEW, OLD), (NEW,)]
     for behind, ahead in pairwise(steps):

@@ -68,6 +68,7 @@ async def cluster():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_concurrent_requests_share_transactions_within_the_limits_of_etcd():
     async with cluster() as (store, a, _, sent):
         await outcomes(a.resolve_addressable, actors(range(130)))
@@ -111,6 +112,7 @@ async def test_batch_places_its_actors_elsewhere_if_their_node_has_just_expired(
         assert await outcomes(a.resolve_addressable, actors(range(20))) == [a.node.id] * 20
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_fencing_token_of_each_actor_grows_from_batch_to_batch():
     async with cluster() as (_, a, b, _):
         fences = []
@@ -213,6 +215,7 @@ async def test_closing_the_task_owner_leaves_no_caller_waiting():
     assert await negate(2) == -2
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_lookups_without_any_host_share_their_requests():
     async with cluster() as (_, a, b, sent):
         await a.resolve_addressable(owned := actors([0])[0])

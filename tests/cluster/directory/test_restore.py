@@ -57,6 +57,7 @@ async def restore(etcd, backup, *, writes=0):
     await etcd.start()
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("rebuilt", [False, True])
 async def test_fencing_token_grows_when_no_node_survives_an_etcd_restore(rebuilt):
     async with directory() as (members, resolver):
@@ -86,6 +87,7 @@ async def test_fencing_tokens_keep_growing_after_a_clock_rollback_and_a_restore(
         assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_frequent_actor_activations_write_the_fencing_token_base_to_etcd_once_a_second():
     async with directory() as (members, resolver), resolver("a") as node:
         for number in range(20):
@@ -106,6 +108,7 @@ async def test_fencing_tokens_equal_etcd_revisions_while_a_node_of_an_older_rele
             assert await activate(node) > 10**15
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("junk", [b"", b"-5", b"text", b"9" * 30])
 async def test_invalid_fencing_token_base_in_etcd_is_replaced(junk):
     async with directory() as (members, resolver), resolver("a") as node:
@@ -114,6 +117,7 @@ async def test_invalid_fencing_token_base_in_etcd_is_replaced(junk):
         assert before < await activate(node) < 2**63
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("writes", [0, 300], ids=["revision stays lower", "revision passes its old value"])
 async def test_running_client_finds_nodes_that_registered_again(writes):
     async with directory() as (members, resolver):
@@ -128,6 +132,7 @@ async def test_running_client_finds_nodes_that_registered_again(writes):
             assert await client.resolve_addressable(actor("ann")) == NodeId("a")
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("claimed_after_backup", [False, True])
 async def test_node_gives_up_its_actors_if_etcd_is_restored_without_one_of_its_ownership_keys(claimed_after_backup):
     """The backup has the node's lease, so nothing else would stop it while the actor is placed a second time."""

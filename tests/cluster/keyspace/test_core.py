@@ -30,6 +30,7 @@ from support.etcd_requests import Requests, normalized
 KEY = st.binary(min_size=1, max_size=2)
 
 
+@pytest.mark.slow
 @given(keys=st.lists(KEY, max_size=60), gone=st.sets(st.integers(0, 59)), start=KEY, end=st.none() | KEY)
 def test_sorted_keys_behave_like_a_sorted_set_across_blocks(keys, gone, start, end):
     with pytest.MonkeyPatch.context() as patch:
@@ -76,6 +77,7 @@ def writes(random, count):
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_past_revisions_are_readable_back_to_the_compaction_point(seed):
     random, keyspace, seen = Random(seed), Keyspace(), {}
@@ -119,6 +121,7 @@ def restored(pieces, size=None):
     return keyspace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_keyspace_snapshot_excludes_writes_applied_while_it_is_streamed(seed):
     random = Random(seed)

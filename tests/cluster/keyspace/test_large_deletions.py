@@ -47,6 +47,7 @@ def filled(keyspace, value=b"v"):
     return keyspace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", DELETIONS.values(), ids=DELETIONS)
 def test_large_kv_range_delete_and_its_compaction_run_in_bounded_batches(request_):
     keyspace = filled(Keyspace())
@@ -59,6 +60,7 @@ def test_large_kv_range_delete_and_its_compaction_run_in_bounded_batches(request
     assert sorted(stored) == [1, 501, 1_501, 2_501, 3_501, 4_501]
 
 
+@pytest.mark.slow
 def test_kv_snapshot_and_read_never_see_a_partly_applied_range_delete():
     keyspace, copy = filled(Keyspace()), Keyspace()
     steps = keyspace._apply_steps(1, encode_request(DELETE))
@@ -117,6 +119,7 @@ async def test_watches_get_every_event_of_a_large_revision(fragment):
             assert [event.kv.key for event in (await single.recv_message()).events] == KEYS[-1:]
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.anyio
 async def test_deletion_that_would_return_too_many_keys_is_rejected(monkeypatch):
     monkeypatch.setattr(key_value, "_MAX_KEYS", COUNT - 1)

@@ -243,6 +243,7 @@ async def test_lease_grant_raises_a_short_ttl_and_rejects_an_excessive_one():
         assert told == (Status.OUT_OF_RANGE, "etcdserver: too large lease TTL")
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_keyspace_backup_round_trips_and_detects_corruption(tmp_path):
     async with keyspace_cluster() as cluster:
         kv = KvStub(cluster["a"].channel)
@@ -271,6 +272,7 @@ async def watching(stream, **options):
 # --- followers -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("verb", ["put", "range", "compact"])
 async def test_follower_responds_only_after_it_has_applied_the_revision(verb):
     async with keyspace_cluster("abc") as cluster, virtual_time(), anyio.create_task_group() as tasks:
@@ -293,6 +295,7 @@ async def test_follower_responds_only_after_it_has_applied_the_revision(verb):
         assert responses == [(2, 2) if verb == "compact" else (3, 3)]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_write_through_a_follower_does_not_wait_for_a_tick():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         kv, start = KvStub(cluster["b"].channel), anyio.current_time()
@@ -302,6 +305,7 @@ async def test_write_through_a_follower_does_not_wait_for_a_tick():
         assert anyio.current_time() - start < 0.5  # a tick is 0.1 s
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_lagging_kv_follower_times_out_writes_but_still_renews_leases():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         lease, kv = LeaseStub(cluster["b"].channel), KvStub(cluster["b"].channel)
@@ -316,6 +320,7 @@ async def test_lagging_kv_follower_times_out_writes_but_still_renews_leases():
 # --- long-lived streams --------------------------------------------------------------------------
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("count", [105, pytest.param(1_000, marks=pytest.mark.slow)])
 async def test_watches_do_not_use_up_the_streams_of_a_connection(count):
     async with keyspace_cluster() as cluster:
@@ -358,6 +363,7 @@ async def test_only_idle_watches_get_progress_notifications():
 # --- failures ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("asked", ["a", "b"], ids=["leader", "follower"])
 @pytest.mark.parametrize("error", [StorageError("no space left on device"), ZeroDivisionError()], ids=["disk", "bug"])
 async def test_leader_storage_failure_is_reported_as_unavailable(asked, error, monkeypatch):

@@ -96,6 +96,7 @@ async def test_watch_honours_filters_prev_kv_and_start_revision():
         assert {(await stream.recv_message()).watch_id for _ in range(2)} == {1, 2}
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_watch_progress_is_never_followed_by_an_earlier_event():
     config = KeyspaceConfig(progress_interval=100.0)
     async with keyspace_cluster(keyspace_config=config) as cluster, virtual_time():
@@ -125,6 +126,7 @@ async def test_watch_progress_is_never_followed_by_an_earlier_event():
             assert (2_502, b"x") in keys(await stream.recv_message())
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_slow_watcher_is_cancelled_with_the_compact_revision():
     config = KeyspaceConfig(history=100)
     async with keyspace_cluster(keyspace_config=config) as cluster, WatchStub(cluster["a"].channel).watch() as stream:
@@ -144,6 +146,7 @@ async def test_slow_watcher_is_cancelled_with_the_compact_revision():
         assert keys(await stream.recv_message())[0] == (news.compact_revision, b"k")
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_oversized_watch_response_is_fragmented_on_request():
     config = replace(CONFIG, core=CoreConfig(max_bytes=5_000_000))
     async with keyspace_cluster(config=config) as cluster, WatchStub(cluster["a"].channel).watch() as stream:

@@ -48,6 +48,7 @@ async def following(lag, **fields):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_follower_that_only_reaches_old_indexes_of_the_leader_has_not_caught_up(virtual_time):
     async with following(lag=3) as follower:
         await anyio.sleep(1)

@@ -55,6 +55,7 @@ def new_node(folder, services=(), **sections):
     return OrbitNode(NodeConfig.load(environment={}, node=own, drain=limits, **sections), services)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("method", ["stop", "stop_reentrant"])
 @pytest.mark.parametrize("caller", [0, 1], ids=["local", "remote"])
 async def test_actor_that_drains_its_actor_node_responds(method, caller):

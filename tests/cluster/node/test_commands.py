@@ -104,6 +104,7 @@ def test_tx_command_lists_shows_and_resolves_in_doubt_transactions(operated, cap
     assert (left["transaction_id"], left["role"], left["actors"]) == (second, "participant", ["Purse/ann-4"])
 
 
+@pytest.mark.slow
 def test_tx_command_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypatch):
     monkeypatch.setattr("orbit_net._cluster.node.features.transactions._MAX_TRANSACTIONS", 1)
     for number in (8, 9):
@@ -115,6 +116,7 @@ def test_tx_command_finds_a_transaction_beyond_the_first_page(operated, capsys, 
         assert capsys.readouterr().out.endswith(f" is aborted for Purse/bob-{prefix[0]}\n")
 
 
+@pytest.mark.slow
 def test_tx_command_escapes_control_characters_in_actor_names(operated, capsys):
     identity = TransactionId("5f2a0000-0000-4000-8000-000000000000", NodeId("lost"), 5)
     actor, name = purse("eve\x1b[2J\x9b"), r"Purse/eve\x1b[2J\x9b"

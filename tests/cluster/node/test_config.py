@@ -279,6 +279,7 @@ def test_malformed_config_value_gives_one_short_error(text, variables, error, lo
     assert len(mistake.text) < 250
 
 
+@pytest.mark.slow
 def test_config_with_many_unknown_keys_reports_the_first_20_and_counts_the_rest(load):
     with pytest.raises(ConfigurationMistakes) as caught:
         load(NODE + "".join(f"k{number} = 1\n" for number in range(1_500)))

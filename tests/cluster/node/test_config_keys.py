@@ -68,6 +68,7 @@ def mistakes_of(tmp_path, text, **environment):
     return str(caught.value).splitlines()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", [0, 1], ids=["type", "value"])
 @pytest.mark.parametrize("name", KEYS)
 def test_invalid_value_of_any_config_key_is_reported_with_file_and_line(name, which, tmp_path):
@@ -81,6 +82,7 @@ def test_invalid_value_of_any_config_key_is_reported_with_file_and_line(name, wh
     assert re.fullmatch(pattern, mistake)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", KEYS)
 def test_invalid_value_of_any_environment_variable_is_reported_by_name(name):
     key = KEYS[name]

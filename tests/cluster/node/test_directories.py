@@ -21,6 +21,7 @@ def reference(kind):
     return AddressableReference(kind, key_of("x"))
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_node_retries_joining_a_late_directory_while_lookups_wait(caplog):
     changes = []
     async with virtual_time(), anyio.create_task_group() as tasks, EtcdDouble() as etcd:

@@ -169,6 +169,7 @@ def test_standby_has_the_methods_descriptors_and_warning_of_the_transaction_serv
     assert described(standby) == described(service)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_first_use_on_a_running_node_finds_transactions_open_without_waiting():
     async with new_node() as node:
         before = await report_of(node)
@@ -252,6 +253,7 @@ asyncio.run(main())
     assert output_of(program) == ["1"]
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("service", ["transactions", "homes"])
 async def test_first_request_of_a_peer_loads_two_phase_commit(service):
     async with new_node() as node, Channel(node.address) as channel:

@@ -168,6 +168,7 @@ async def test_node_that_lost_its_2pc_log_aborts_transactions_until_the_log_is_r
         assert await nodes.balances("b") == FILLED
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(("option", "balance"), [("", INITIAL), ("--backup saved", INITIAL + 5)])
 async def test_accept_loss_command_resets_only_the_state_of_the_node_that_lost_its_log(
     tmp_path, capsys, option, balance

@@ -137,6 +137,7 @@ async def test_node_without_a_raft_leader_is_live_but_not_ready():
             assert ["leader" in reason for reason in report.not_ready] == [True]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_sigterm_runs_and_logs_the_shutdown_steps_in_order(caplog):
     caplog.set_level(logging.INFO, "orbit_net.node")
     node = OrbitNode(config())

@@ -133,6 +133,7 @@ async def test_keyword_arguments_to_orbit_rs_are_rejected_without_a_proxy():
         assert await node.ref("Ledger", "one").invoke("echo") == []
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.anyio
 async def test_orbit_rs_client_reaches_actors_on_every_node_through_one_node():
     async with cluster("n1", "n2") as (nodes, wires):

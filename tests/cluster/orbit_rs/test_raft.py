@@ -34,6 +34,7 @@ async def mixed(ours, theirs, version, config=CONFIG):
             yield cluster, peers
 
 
+@pytest.mark.slow(all_loops=True)
 @VERSIONS
 async def test_two_native_nodes_commit_with_one_orbit_rs_member(version, caplog):
     async with mixed("ab", "x", version) as (cluster, [peer]):
@@ -46,6 +47,7 @@ async def test_two_native_nodes_commit_with_one_orbit_rs_member(version, caplog)
         await until(lambda: '{"Put":{"key":"k","value":1}}' in peer.consensus.commands)
 
 
+@pytest.mark.slow(all_loops=True)
 @VERSIONS
 @pytest.mark.parametrize("theirs", ["x", "xy"])
 async def test_raft_commits_nothing_unless_a_majority_has_a_durable_log(theirs, version, caplog):
@@ -91,6 +93,7 @@ async def test_orbit_rs_candidate_is_never_elected(version):
         assert node.consensus.logless == {"default:x"}
 
 
+@pytest.mark.slow(all_loops=True)
 @VERSIONS
 async def test_trusted_orbit_rs_leader_is_followed_and_proposals_get_not_leader(version):
     async with mixed("a", "x", version, replace(CONFIG, trusted=[NodeId("x")])) as (cluster, [peer]):

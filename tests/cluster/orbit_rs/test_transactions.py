@@ -69,6 +69,7 @@ async def test_orbit_rs_coordinator_commits_when_all_participants_vote_yes():
         assert coordinator.refused == []
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_orbit_rs_coordinator_aborts_when_one_participant_votes_no():
     async with market() as (coordinator, a, b):
         committed, identity = await coordinator.run([("Account-a", "1", "debit", {"amount": 130}), *TRANSFER[1:]])
@@ -78,6 +79,7 @@ async def test_orbit_rs_coordinator_aborts_when_one_participant_votes_no():
         assert balances(a, b) == (100, 100, 100)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_participant_applies_nothing_while_orbit_rs_ignores_its_status_query():
     async with market() as (coordinator, a, b):
         identity = coordinator.begin()
@@ -87,6 +89,7 @@ async def test_participant_applies_nothing_while_orbit_rs_ignores_its_status_que
         assert balances(a, b) == (100, 100, 100)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_participant_responds_to_a_status_query_from_orbit_rs():
     async with market() as (coordinator, _, _):
         identity = coordinator.begin()
@@ -107,6 +110,7 @@ async def test_prepare_succeeds_even_if_the_vote_cannot_be_delivered():
         assert there.coordinator.refused == []
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(("commit", "balance"), [(True, 70), (False, 100)])
 async def test_operator_resolution_of_an_orbit_rs_transaction_survives_a_restart(commit, balance, caplog, tmp_path):
     async with OrbitRsNode(participants={}) as there:

@@ -88,6 +88,7 @@ async def test_follower_raises_not_leader_naming_the_leader():
             assert caught.value.leader == str(leader.consensus.node_id)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_concurrent_proposals_share_fsyncs_and_survive_a_restart(tmp_path):
     storage = DurableStorage(tmp_path)
     async with running("a", storage=storage) as cluster:
@@ -102,6 +103,7 @@ async def test_concurrent_proposals_share_fsyncs_and_survive_a_restart(tmp_path)
         assert len(leader.store.values) == 200
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_node_added_after_log_compaction_catches_up_from_a_snapshot():
     config = replace(CONFIG, snapshot_threshold=20)
     async with running("ab", config=config) as cluster:
@@ -408,6 +410,7 @@ async def test_malformed_raft_message_gets_invalid_argument_and_the_node_continu
         await node.kv.put("x", 1)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_empty_node_reports_itself_as_catching_up_until_it_has_the_log():
     async with running("") as cluster:
         for name in "ab":

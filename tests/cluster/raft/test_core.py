@@ -755,6 +755,7 @@ def test_lost_raft_snapshot_is_resent_after_a_send_failure_or_a_timeout():
         assert net["c"].log.commit == 7
 
 
+@pytest.mark.slow
 def test_snapshot_is_not_resent_while_the_transport_reports_progress():
     """§7: a large one takes longer than any election timeout; the transport says that it is on its way."""
     net, core = compacted()
@@ -1209,6 +1210,7 @@ def test_cluster_keeps_committing_beside_a_member_with_an_implausible_term():
     assert core.refusals.count > 5
 
 
+@pytest.mark.slow
 def test_node_adopts_an_implausible_term_after_a_long_time_without_quorum():
     net = Net(3)
     core = net.elect("a")

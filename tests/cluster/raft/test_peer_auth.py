@@ -92,6 +92,7 @@ async def test_raft_stream_rejects_messages_from_a_second_sender():
             assert caught.value.status is Status.INVALID_ARGUMENT
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_leader_reconnects_when_the_wrong_node_responds_at_an_address():
     async with running("abc") as cluster:
         leader = await cluster.leader()
@@ -202,6 +203,7 @@ async def test_append_with_decreasing_or_future_entry_terms_is_rejected():
 # --- by a proof ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_secret_given_to_consensus_secures_its_transport_and_server():
     security = ClusterSecurity(secret=SECRET)
     async with running("abc", security=security) as cluster:
@@ -242,6 +244,7 @@ async def test_non_member_certificate_from_the_cluster_ca_cannot_send_raft_messa
         await leader.kv.put("x", 2)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_trusted_network_may_send_raft_messages_only_under_member_names():
     security = ClusterSecurity(secret=SECRET, trusted=["127.0.0.0/8"])
     async with running("abc", security=security) as cluster:
@@ -259,6 +262,7 @@ async def test_trusted_network_may_send_raft_messages_only_under_member_names():
 # --- settings ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_conflicting_raft_security_settings_are_rejected():
     node, security = NodeId("a"), ClusterSecurity(secret=SECRET)
     with pytest.raises(ConfigurationError, match="not both"):

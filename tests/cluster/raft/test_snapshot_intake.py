@@ -140,6 +140,7 @@ async def test_snapshot_transfer_is_rejected_midway_when_a_newer_term_starts(tmp
         assert member.store.values == {"x": 1}
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     "fields",
     [{"last_index": 0}, {"last_index": 2**62}, {"last_term": 10}, {"membership": b""}, {"leader_id": ""}],

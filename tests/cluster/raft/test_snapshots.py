@@ -193,6 +193,7 @@ class Endless(KeyValueStore):
             yield b"x"
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("kind", ["memory", "durable"])
 async def test_closing_a_node_abandons_a_running_snapshot_and_keeps_the_log(kind, tmp_path):
     storage = MemoryStorage() if kind == "memory" else DurableStorage(tmp_path)

@@ -224,6 +224,7 @@ def test_any_log_entry_round_trips_through_its_encoding(entries):
     assert decode_entries(encode_entries(entries)) == entries
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=80))
 @settings(max_examples=60)
 def test_decoding_random_bytes_as_entries_raises_only_decode_error(data):

@@ -81,6 +81,7 @@ async def test_state_store_commit_with_a_stale_version_or_fencing_token_changes_
     assert await store.due(LARGEST, limit=5) == []
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_state_store_version_check_without_data_leaves_the_record_unchanged(store):
     [version] = await store.commit([Write("A/a", 0, 1, b"1", 5)])
     checks = [Write("A/a", version, 2, None, None, 5), Write("A/missing", 0, 2, None)]
@@ -91,6 +92,7 @@ async def test_state_store_version_check_without_data_leaves_the_record_unchange
     assert await store.due(5, limit=5) == [Due(5, "A/a")]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_concurrent_commits_succeed_or_fail_each_by_itself(stores):
     rivals = [(stores[number % 2], [Write("A/same", 0, 0, b"%d" % number)]) for number in range(4)]
     others = [(stores[0], [Write(f"A/{number}", number % 2, 0, b"1")]) for number in range(6)]
@@ -110,6 +112,7 @@ async def test_state_store_prevents_write_skew_on_records_that_do_not_exist_yet(
         assert found.count(Conflict) == 1
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_state_store_lists_due_reminders_in_order_and_reflects_updates(store):
     dues = {"A/b": 10, "A/B": 10, "A/a": 9, "A/c": 100, "A/d": 11, "A/e": 12}
     versions = await store.commit([Write(actor, 0, 0, b"1", due) for actor, due in dues.items()])

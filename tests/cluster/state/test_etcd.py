@@ -29,6 +29,7 @@ def on_etcd(endpoint, **state):
     return store_of(new_namespace(), directory={"kind": "etcd", "endpoints": [endpoint]}, state=state)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_etcd_store_format_1_is_written_and_read_through_a_follower():
     async with keyspace_cluster("ab") as cluster, keyspace_store(cluster, "b") as store:
         [version] = await store.commit([Write("A/a", 0, 7, b'{"n": 1}', 12)])

@@ -80,6 +80,7 @@ async def test_actor_listing_skips_tombstones_other_types_and_internal_records(l
         assert found == expected
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_key_listing_uses_constant_memory_and_resumes_after_a_failed_read(actor_cluster):
     class Generated(ScriptedStore):
         """Has 12,000 records, of which a page and a half in a row are tombstones, and fails one read."""

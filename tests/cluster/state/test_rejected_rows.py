@@ -107,6 +107,7 @@ async def test_row_that_postgres_cannot_return_fails_only_its_own_load(postgres_
     assert [actor for actor, record in found.items() if not record] == ["A/4"]
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("bad", [BAD._replace(actor="A/" + "x" * 2**19), SURROGATE], ids=["long", "surrogate"])
 async def test_request_that_the_key_space_rejects_fails_only_its_own_commit(bad):
     async with keyspace_cluster("a") as cluster, keyspace_store(cluster, "a") as store:

@@ -183,6 +183,7 @@ async def test_directory_outage_admits_known_nodes_and_gives_others_unavailable(
         assert (await verdict(gate, THERE, message))[0] is Status.PERMISSION_DENIED
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_concurrent_lookups_of_unknown_2pc_senders_are_limited_to_256():
     class Slow:
         asked = 0
@@ -272,6 +273,7 @@ async def test_2pc_participant_confirms_a_prepare_with_its_coordinator_and_cache
     assert len(sender.asked) == (1 if status is None else 3)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     ("log", "answer", "status", "queries"),
     [

@@ -57,6 +57,7 @@ async def test_transfer_between_two_nodes_commits_on_both(legacy):
         assert cluster.nodes["a"].coordinator.under_way == 0
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_transaction_commits_across_several_actors_of_one_node(legacy):
     async with bank("a", "b", legacy=legacy) as cluster:
         async with cluster.nodes["a"].coordinator.transaction() as transaction:
@@ -130,6 +131,7 @@ async def test_concurrent_conflicting_transfers_preserve_the_total_balance():
         assert sum(cluster.balance(name, number) for name in "abc" for number in range(4)) == 1_200
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_down_participant_aborts_the_transaction_and_frees_the_others():
     async with bank("a", "b", "c", legacy=False) as cluster:
         await cluster.stop("c")
@@ -146,6 +148,7 @@ async def test_transaction_on_an_unhosted_actor_type_aborts():
         await until(lambda: cluster.nodes["b"].participants.in_doubt == 0)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_coordinator_crash_before_the_decision_aborts_after_restart():
     logs = kept()
     logs.of["a"] = Gate(MemoryLog(), Decided), MemoryVoteLog()
@@ -180,6 +183,7 @@ async def test_coordinator_crash_after_the_decision_commits_after_restart(legacy
         assert (cluster.balance("b"), cluster.balance("c")) == (90, 110)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_participant_that_crashes_after_voting_learns_the_abort_on_restart(legacy):
     logs = kept()
     votes = MemoryVoteLog()
@@ -198,6 +202,7 @@ async def test_participant_that_crashes_after_voting_learns_the_abort_on_restart
         await transfer(cluster.nodes["a"], account("b"), account("c"), 10)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_participant_that_crashes_before_applying_commits_after_restart(legacy):
     logs = kept()
     logs.of["c"] = MemoryLog(), Gate(MemoryVoteLog(), Applied)
@@ -255,6 +260,7 @@ async def test_committed_state_on_disk_survives_a_restart_of_all_nodes(tmp_path)
         assert (cluster.balance("a"), cluster.balance("b")) == (100, 100)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_lost_coordinator_log_leaves_participants_in_doubt_until_resolved(caplog):
     logs = kept()
     logs.of["a"] = Gate(MemoryLog(), Decided, after=True), MemoryVoteLog()
@@ -317,6 +323,7 @@ async def test_remote_status_query_is_served_only_by_the_transactions_coordinato
             await sender.send_message(coordinator_of(node.node_id), QueryStatus(other), node=node.node_id)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_contending_transactions_all_commit_with_retries():
     async with bank("a", "b") as cluster:
         pauses = []
@@ -412,6 +419,7 @@ async def test_transaction_retries_stop_on_permanent_errors_or_at_the_time_limit
                 pass
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_transactions_commit_after_the_clock_is_set_back_a_year(monkeypatch):
     now = time.time()
     async with bank("a", "b", participant_config=replace(CURIOUS, remembered=1)) as cluster:
@@ -496,6 +504,7 @@ async def test_transaction_retries_outlast_an_outage_and_an_open_circuit_breaker
         assert (nodes.balance("a"), nodes.balance("b")) == (99, 101)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.usefixtures("virtual_time")
 async def test_transaction_retries_stop_when_the_participant_stays_down():
     async with bank("a", "b") as nodes:

@@ -119,6 +119,7 @@ async def test_cancelled_coordinator_call_has_no_partial_effect(every, step):
     await every(scenario)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_vote_can_be_delivered_again_after_a_cancelled_receive(every):
     async def scenario(knife, cluster):
         coordinator = cluster.nodes["a"].coordinator

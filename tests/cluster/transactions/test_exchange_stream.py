@@ -154,6 +154,7 @@ async def test_concurrent_transaction_messages_are_batched_into_one_frame():
     assert [len(frame.requests) for frame in node.frames] == [100]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_transient_stream_error_is_retried_by_unary_calls_within_the_retry_limit():
     node = Node(refusing(Status.UNAVAILABLE))
     async with sending(node) as sender:
@@ -257,6 +258,7 @@ async def test_closing_the_sender_fails_pending_stream_requests():
     assert result.reached_nobody
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_large_unlogged_or_excess_2pc_messages_bypass_the_batching_stream():
     node = Node(lambda frame: ExchangeAnswersProto())
     async with sending(node) as sender:

@@ -415,6 +415,7 @@ def test_2pc_participant_retains_only_the_last_10000_aborts():
     assert said(prepare(core, first)).vote.kind is VoteKind.YES
 
 
+@pytest.mark.slow
 def test_transaction_to_actor_index_stays_consistent_with_pruned_history():
     core, chance, seen = made(), Random(5), []
     for number in range(400):

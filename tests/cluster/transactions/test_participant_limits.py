@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from orbit_net._cluster.transactions.core.records import Pruned, Voted
 from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.transactions import (
@@ -115,6 +117,7 @@ def commit(core, coordinator, name, created_at):
     return identity, core.commit(actor(name), identity, 0.0).lazy
 
 
+@pytest.mark.slow
 def test_2pc_participant_prunes_the_history_of_the_least_recently_seen_coordinator():
     core = made()
     first, second = NodeId("first"), NodeId("second")

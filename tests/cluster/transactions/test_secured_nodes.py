@@ -86,6 +86,7 @@ async def test_non_member_certificate_from_the_cluster_ca_cannot_send_a_prepare(
         assert [nodes[name].state(account(name))["balance"] for name in "ab"] == [80, 120]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_coordinator_with_a_certificate_for_another_name_cannot_commit(tmp_path):
     issuer = Issuer(tmp_path)
     async with cluster(issuer, "a", "b") as nodes:

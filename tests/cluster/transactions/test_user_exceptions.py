@@ -70,6 +70,7 @@ class WildAccount(BankAccount):
         return self.given
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("name", [*CONTAINED, "exception of ours", "wrong type"])
 @pytest.mark.parametrize("where", ["initial", "apply"])
 async def test_exception_in_a_transaction_behaviour_becomes_a_no_vote(where, name, caplog):
@@ -350,6 +351,7 @@ class WildResolver(StaticNodeResolver):
         return self.given if str(reference.key) == "bad" and self.end("cached_owner") else None
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("name", [*CONTAINED, "wrong type"])
 @pytest.mark.parametrize("where", ["resolve_node", "resolve_addressable", "cached_owner"])
 async def test_resolver_exception_aborts_only_the_transaction_that_needs_the_lookup(where, name, caplog):

@@ -49,6 +49,7 @@ def kept(folder):
 # --- crashes -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @STORES
 @pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.slow)])
 def test_two_crashes_during_a_log_migration_lose_no_data(old, tmp_path, part, read, stride):
@@ -93,6 +94,7 @@ def test_each_log_migration_phase_is_synced_before_the_next_starts(old, tmp_path
     assert (states, unsynced) == (2, set())
 
 
+@pytest.mark.slow
 @STORES
 def test_a_log_migration_that_fails_on_a_full_disk_continues_at_the_next_start(old, tmp_path, part, read):
     def fail():

@@ -263,6 +263,7 @@ def forget_the_mark(whole, directory):
     shutil.copy(whole / "mark", directory / "mark")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [[b"x"], [b"y" * 700, b"z"], [bytes(1_500)]])
 @pytest.mark.parametrize("zeros", [False, True])
 def test_write_torn_at_any_byte_is_truncated_on_recovery(tmp_path, copies, last, zeros):

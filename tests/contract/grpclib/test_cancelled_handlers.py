@@ -59,6 +59,7 @@ async def test_endless_cleanup_of_a_cancelled_handler_is_cut_off(plugin, endless
     assert times == [began, began + (CLEANUP if anyio_backend_name == "asyncio" else 0)]
 
 
+@pytest.mark.slow
 async def test_server_close_cancels_a_handler_that_has_already_responded(plugin):
     answered, ended = anyio.Event(), anyio.Event()
 

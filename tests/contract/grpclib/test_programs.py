@@ -43,6 +43,7 @@ def main_of(name, *, changed):
     return names["main"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uvloop", [False, pytest.param(True, marks=NEEDS_UVLOOP)], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in PROGRAMS])
 def test_grpclib_program_behaves_the_same_with_only_its_imports_changed(

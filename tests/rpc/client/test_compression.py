@@ -98,6 +98,7 @@ async def test_each_sides_default_compression_applies_to_its_own_direction(clien
     assert spy.sent[-8:] == (once if server else [False] * 8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chosen", ENCODINGS)
 async def test_call_compression_overrides_stub_which_overrides_channel(chosen):
     spy = Spy()
@@ -304,6 +305,7 @@ async def test_gzip_reply_from_a_foreign_server_is_decompressed():
         assert await stub.unary(b"") == b"hello"
 
 
+@pytest.mark.slow
 async def test_decompression_bomb_reply_fails_with_resource_exhausted():
     """RESOURCE_EXHAUSTED at the limit, and the connection lives (CVE-2024-37168)."""
     bomb = zlib.compress(bytes(12_000_000), 9, 31)

@@ -90,6 +90,7 @@ async def test_channel_keeps_one_connection_by_default():
         assert (len(network.connects), channel.subchannel.waiting) == (1, 1)
 
 
+@pytest.mark.slow
 @EITHER_TRANSPORT
 async def test_burst_on_a_cold_channel_opens_just_enough_connections(balancing):
     async with limited(3, up_to(10), balancing=balancing) as (_, network, _, calls):

@@ -54,6 +54,7 @@ async def finish(call, sent=0):
     assert await call.recv_message() is None
 
 
+@pytest.mark.slow
 async def test_call_stays_usable_after_cancelled_send_request(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
@@ -100,6 +101,7 @@ async def test_end_half_closes_the_request_even_in_a_cancelled_scope(every):
     await every(scenario, least=0)
 
 
+@pytest.mark.slow
 async def test_cancelled_recv_initial_metadata_can_be_repeated(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
@@ -125,6 +127,7 @@ async def test_cancelled_client_recv_message_loses_no_message(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_cancelled_wait_for_end_of_response_can_be_repeated(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
@@ -135,6 +138,7 @@ async def test_cancelled_wait_for_end_of_response_can_be_repeated(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_cancelled_recv_trailing_metadata_can_be_repeated(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
@@ -147,6 +151,7 @@ async def test_cancelled_recv_trailing_metadata_can_be_repeated(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_cancelled_receive_loses_no_message_with_a_background_sender(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
@@ -158,6 +163,7 @@ async def test_cancelled_receive_loses_no_message_with_a_background_sender(every
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_call_is_released_if_cancelled_while_exiting_its_block(every):
     async def scenario(knife, stub):
         arm = anyio.Event()
@@ -203,6 +209,7 @@ async def test_channel_stays_usable_after_a_call_is_cancelled_at_any_checkpoint(
     await every(scenario, least=3)
 
 
+@pytest.mark.slow
 async def test_cancelled_response_stream_step_loses_no_message(every):
     async def scenario(knife, stub):
         replies = stub.count(b"3")
@@ -213,6 +220,7 @@ async def test_cancelled_response_stream_step_loses_no_message(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_cancelling_the_connecting_caller_does_not_fail_other_callers(every):
     async def scenario(knife, stub):
         async with anyio.create_task_group() as tasks:
@@ -231,6 +239,7 @@ async def test_cancelling_the_connecting_caller_does_not_fail_other_callers(ever
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_cancelled_channel_exit_leaks_no_connection():
     async def one(knife):
         arm = anyio.Event()

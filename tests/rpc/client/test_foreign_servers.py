@@ -328,6 +328,7 @@ async def test_informational_headers_are_skipped():
         assert await stub.unary(b"x") == b"fine"
 
 
+@pytest.mark.slow
 async def test_oversized_response_headers_are_resource_exhausted():
     headers = [*OK_HEADERS, ("x-big", "x" * 17_000)]
     error = await error_of(lambda peer, stream_id: (peer.headers(stream_id, headers),))

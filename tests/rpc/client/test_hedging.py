@@ -712,6 +712,7 @@ async def test_every_send_on_an_unopened_channel_raises_instead_of_hanging(hedge
                     await call.send_message(b"x")
 
 
+@pytest.mark.slow
 async def test_concurrent_hedged_calls_with_stuck_attempts_succeed_without_leaks():
     class Stuck(Echo):
         async def unary(self, request):

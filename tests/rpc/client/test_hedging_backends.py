@@ -99,6 +99,7 @@ async def test_hedging_bypasses_a_stalled_backend_and_cancels_its_handlers():
         assert sum((service.completed for service in services), Counter()).total() == 12 + channel.hedging.duplicates
 
 
+@pytest.mark.slow
 async def test_non_fatal_failure_is_hedged_to_another_backend_immediately():
     class Broken(Echo):
         async def unary(self, request):

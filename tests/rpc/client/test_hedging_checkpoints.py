@@ -7,7 +7,7 @@ from support.echo import Echo
 from support.memory import in_memory
 from support.settle import assert_no_leaks
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once]
+pytestmark = [pytest.mark.slow, pytest.mark.anyio, pytest.mark.once]
 
 # Three attempts sent together: there is more than one of everything at once.
 HEDGED = {"methodConfig": [{"name": [{}], "hedgingPolicy": {"maxAttempts": 3, "hedgingDelay": "0s"}}]}
@@ -49,7 +49,6 @@ async def test_hedged_unary_call_cancelled_at_any_checkpoint_leaks_nothing(every
     await every(scenario)
 
 
-@pytest.mark.slow
 async def test_hedged_server_stream_cancelled_at_any_checkpoint_leaks_nothing(every):
     async def scenario(knife, stub):
         async def collect():

@@ -104,6 +104,7 @@ async def test_server_sends_too_many_pings_goaway_on_the_fourth_ping():
         assert not [frame for frame in frames if isinstance(frame, GoAwayFrame)]
 
 
+@pytest.mark.slow
 async def test_ping_after_each_response_message_is_not_a_ping_strike():
     """A client that pings after each message that it gets, as bandwidth estimators do, is served on."""
     async with raw_client() as (_, peer):
@@ -176,6 +177,7 @@ async def test_idle_channel_closes_its_connection_and_reconnects_on_next_call():
         await assert_no_leaks(server, channel)
 
 
+@pytest.mark.slow
 async def test_calls_racing_the_channel_idle_timeout_succeed():
     async with virtual_time(), in_memory(channel_settings=IDLE) as (_, channel, stub):
         for number in range(36):
@@ -184,6 +186,7 @@ async def test_calls_racing_the_channel_idle_timeout_succeed():
         assert channel.subchannel._connector.connects > 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("age", [{"max_idle": 0.05}, {"max_age": 0.05}])
 async def test_calls_racing_server_max_idle_or_max_age_succeed(age):
     settings = ServerSettings(life=ConnectionAgeSettings(**age))

@@ -113,6 +113,7 @@ async def stub_of(kind):
             yield EchoStub(channel)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["fails", "hangs"])
 @pytest.mark.parametrize("kind", KINDS)
 async def test_last_addresses_are_used_while_lookups_do_not_work(world, kind, fault):

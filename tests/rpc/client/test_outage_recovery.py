@@ -145,6 +145,7 @@ async def test_background_probe_reconnects_and_half_opens_the_circuit_breaker(le
         assert len(there.network.connects) == connects
 
 
+@pytest.mark.slow
 async def test_call_after_an_outage_reuses_the_connection_opened_by_the_circuit_breaker_probe():
     """A connection that has reached its age meanwhile is not made anew: the call would make another."""
     async with node() as there, pooled(there, breaker=BreakerPolicy(failures=1, isolation=20.0)) as (pool, stub):
@@ -162,6 +163,7 @@ async def test_call_after_an_outage_reuses_the_connection_opened_by_the_circuit_
         assert len(there.network.connects) == connects
 
 
+@pytest.mark.slow
 async def test_circuit_breaker_probes_a_down_endpoint_periodically_until_it_is_long_unused():
     """Once in an isolation, and no more when nobody has called for a while: it may be gone for good."""
     assert probe_module.MAX_UNUSED == 600.0
@@ -180,6 +182,7 @@ async def test_circuit_breaker_probes_a_down_endpoint_periodically_until_it_is_l
         assert await stub.unary(b"x") == b"x"
 
 
+@pytest.mark.slow
 async def test_circuit_breaker_stays_open_for_a_hung_server_until_it_responds_again():
     class Sick(Echo):
         well = False

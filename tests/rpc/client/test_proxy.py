@@ -55,6 +55,7 @@ async def test_all_call_types_work_through_an_http_connect_proxy(glue):
         assert given.asked == ["backend.test:50051"]
 
 
+@pytest.mark.slow
 async def test_tls_through_a_proxy_verifies_the_targets_host_name(site):
     async with proxied(tls=site.for_server()) as (_server, given):
         tls = site.for_client()

@@ -240,6 +240,7 @@ async def test_exiting_a_half_closed_call_raises_its_error_status():
         await assert_no_leaks(server, channel)
 
 
+@pytest.mark.slow
 async def test_messages_from_concurrent_senders_arrive_intact():
     async with in_memory() as (server, channel, stub):
         async with stub.chat() as call:

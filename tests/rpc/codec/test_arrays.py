@@ -72,6 +72,7 @@ def test_buffer_of_another_type_is_converted_or_rejected(kinds):
             bytes(kind(a_float=values))
 
 
+@pytest.mark.slow
 def test_array_fields_decode_as_list_fields_do(kinds):
     lists, arrays = kinds
     random = Random(1)

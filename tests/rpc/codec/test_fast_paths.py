@@ -53,6 +53,7 @@ def decoded(codec, data, cls):
     return row.number, row.at, {entry.key: entry.value for entry in row.labels}
 
 
+@pytest.mark.slow
 def test_damaged_rows_decode_as_without_shortcuts():
     chance, codec = random.Random(1), Codec()
     for _ in range(500):

@@ -90,6 +90,7 @@ def test_corrupt_status_has_no_details_and_corrupt_detail_stays_an_any():
     assert decoded(bytes(RichStatus(details=[broken, AnyMessage()]))) == [broken, AnyMessage()]
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 def test_decoding_arbitrary_status_details_never_raises(data):
     for detail in decoded(data):

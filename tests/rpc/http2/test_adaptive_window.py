@@ -91,6 +91,7 @@ async def test_small_calls_do_not_queue_behind_a_transfer(virtual_time, transfer
     assert small < 1.3 * link.rtt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("piece", [PIECE, 500_000])
 async def test_window_of_a_slow_reader_does_not_grow(virtual_time, piece):
     async with linked(SlowLink(0.1, 1_000), service := Bulk()) as (_, _, stub), feed(stub, 99 * MB, piece) as call:
@@ -140,6 +141,7 @@ async def test_reader_that_slows_down_shows_progress_while_its_window_shrinks(vi
     assert count == 8 * MB // PIECE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("given", [{"stream_window": WINDOW}, {"adaptive_window": False}])
 async def test_window_that_a_program_has_set_stays_as_set(virtual_time, given):
     async with linked(SlowLink(0.1, 1_000), Bulk(), channel_settings=ChannelSettings(**given)) as (_, _, stub):

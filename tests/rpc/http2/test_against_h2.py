@@ -292,6 +292,7 @@ class Conversation:
             assert block.fields[1:] == self.metadata["server", stream_id, "headers"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.parametrize("side", ["client", "server"])
 def test_random_traffic_with_the_h2_library_agrees_on_messages_and_windows(side, seed):

@@ -145,6 +145,7 @@ def raw_fields(fields):
     return [(name.encode(), value.encode()) for name, value in fields]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunk", [None, 1_000])
 def test_a_message_larger_than_both_windows_arrives(chunk):
     """A reader that waits for a large message gets it, whatever the windows (design: credit is lent)."""
@@ -232,6 +233,7 @@ def test_compressed_messages_are_marked_when_the_call_allows_them():
     assert messages == [b"squeezed", b"plain"]
 
 
+@pytest.mark.slow
 def test_many_interleaved_calls_do_not_mix(pair):
     """A hundred calls at once, answered in another order, each get their own messages."""
     payloads = {pair.open(b"%d" % number * 50, end=True): b"%d" % number * 50 for number in range(100)}

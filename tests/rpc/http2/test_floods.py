@@ -44,6 +44,7 @@ def test_control_frame_flood_ends_the_connection_at_the_limit(name, side):
     assert borne(side(), CONTROL_FLOODS[name]) == pytest.approx(LIMITS.control, abs=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONTROL_FLOODS)
 def test_hundred_control_frames_per_second_are_tolerated_indefinitely(name):
     connection = started_server()
@@ -152,6 +153,7 @@ def test_resets_after_response_data_do_not_refill_the_rapid_reset_budget():
     assert borne(connection, frames) == LIMITS.resets
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pace", [1.0, 19.0])
 def test_rapid_resets_below_twenty_per_second_are_tolerated(pace):
     connection = started_server()

@@ -242,6 +242,7 @@ def test_more_data_than_the_connection_window_ends_the_connection():
     assert raw.goaways(server.data_to_send())[0][:2] == (1, raw.FLOW_CONTROL_ERROR)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", ["open", "reset", "released", "unknown"])
 def test_data_frame_padding_returns_its_flow_control_credit_immediately(stream):
     """Padding is flow-controlled (RFC 9113 §6.9.1) and nobody reads it: an all-padding frame costs no window."""
@@ -618,6 +619,7 @@ def test_stream_window_is_not_enlarged_if_a_padded_frame_already_fits():
     assert wire.streams[1].receive_window.lent == 0
 
 
+@pytest.mark.slow
 def test_endless_data_padding_does_not_keep_enlarging_the_stream_window():
     wire = started_server(WireSettings(stream_window=100))
     wire.receive_data(raw.headers(1) + raw.data(1, raw.message(bytes(90))[:50]))

@@ -68,6 +68,7 @@ def test_cancelling_after_the_first_reply_50_times_a_second_trips_no_flood_limit
         assert_whole(end)
 
 
+@pytest.mark.slow
 def test_twenty_resets_per_second_are_tolerated_indefinitely():
     connection = started_server()
     for count in range(3_000):
@@ -78,6 +79,7 @@ def test_twenty_resets_per_second_are_tolerated_indefinitely():
     assert connection.failure is None
 
 
+@pytest.mark.slow
 def test_server_resetting_every_stream_trips_no_client_flood_limit():
     """Each call of a client may be reset once: that many are expected."""
     connection = started_client()

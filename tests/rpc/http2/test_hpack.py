@@ -58,6 +58,7 @@ def test_header_templates_encode_correctly_when_the_hpack_table_is_full(size, ti
         assert fields_of(ours.decode(block)) == wanted
 
 
+@pytest.mark.slow
 def test_encoder_stops_inserting_when_the_hpack_table_is_full():
     """When the table is full nothing is added any more, so what was remembered stays valid."""
     encoder, decoder = HeaderEncoder(), hpack.Decoder()
@@ -127,6 +128,7 @@ def test_credential_headers_are_never_indexed(name):
         assert all(entry[0] != name for entry in decoder.header_table.dynamic_entries)
 
 
+@pytest.mark.slow
 def test_per_call_fields_are_not_added_to_the_hpack_table():
     """What varies from call to call is a literal, so it evicts nothing."""
     encoder, decoder, mine = HeaderEncoder(), hpack.Decoder(), template(1)
@@ -199,6 +201,7 @@ def literal(name, value):
     return b"\x00" + bytes([len(name)]) + name + bytes([len(value)]) + value
 
 
+@pytest.mark.slow
 def test_header_blocks_differing_only_in_timeout_share_the_parsed_request():
     """A call that inherits its deadline says another grpc-timeout each time: the rest is read once."""
     encoder, ours, mine = HeaderEncoder(), HeaderDecoder(2**16), template(1)
@@ -510,6 +513,7 @@ def test_hpack_table_stays_in_sync_across_ignored_and_reset_streams():
     assert server.failure is None
 
 
+@pytest.mark.slow
 def test_headers_arrive_intact_while_the_peer_changes_the_table_size():
     pair = Pair()
     random = Random(4)

@@ -135,6 +135,7 @@ def assert_connection_error(connection, events, code):
     assert not connection.wants_write
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunk", [None, 1], ids=["whole", "bytes"])
 @pytest.mark.parametrize("name", [*CONNECTION_ERRORS, *SERVER_ONLY])
 def test_server_sends_goaway_with_the_right_code_for_each_illegal_frame(name, chunk):

@@ -110,6 +110,7 @@ REQUESTS = {
 PATHS = ["/test.Other/Unary", "/x", "/test.Echo/Unary", "/test.Echo/Count", "/test.Echo/Sum", "/test.Echo/Chat"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("headers", ["at-once", "first-request", "first-reply"])
 @pytest.mark.parametrize("asked", REQUESTS)
 @pytest.mark.usefixtures("virtual_time")

@@ -69,6 +69,7 @@ async def test_unread_streams_queue_one_large_reply_each_and_do_not_block_others
         await assert_no_leaks(server)
 
 
+@pytest.mark.slow
 async def test_unread_response_streams_buffer_a_bounded_amount():
     service = Generous()
     async with raw_client(service) as (server, peer):

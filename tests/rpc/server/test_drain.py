@@ -212,6 +212,7 @@ async def test_connections_in_the_listen_backlog_get_goaway_on_shutdown(family, 
             connect(stack, target)
 
 
+@pytest.mark.slow
 @pytest.mark.once
 async def test_every_client_connecting_during_a_drain_gets_goaway():
     with anyio.fail_after(HANG), ExitStack() as stack:
@@ -263,6 +264,7 @@ async def test_connection_handed_to_a_stopping_server_gets_settings_and_goaway(w
                         await peer.read(GoAwayFrame)
 
 
+@pytest.mark.slow
 @pytest.mark.once
 async def test_call_moves_to_another_server_if_drain_starts_during_tls_handshake(site):
     gate, reached = anyio.Event(), anyio.Event()

@@ -131,6 +131,7 @@ async def test_cancelled_drain_lets_open_calls_finish_and_the_server_close(busy)
         await at_every_checkpoint(one)
 
 
+@pytest.mark.slow
 async def test_cancelled_server_exit_still_ends_all_handlers():
     ended = []
 
@@ -240,6 +241,7 @@ async def test_cancelled_handler_receive_loses_no_streamed_message():
             await assert_no_leaks(server, channel)
 
 
+@pytest.mark.slow
 async def test_reply_cancelled_under_backpressure_is_not_sent():
     async def scenario(knife, stub):
         async with stub.chat() as call:

@@ -97,6 +97,7 @@ async def test_listen_raises_configuration_error_if_binding_fails(tmp_path):
         assert plain.read_text() == "not a socket"
 
 
+@pytest.mark.slow
 async def test_no_call_fails_while_a_loaded_server_drains_and_another_takes_over():
     async with (
         Server([Echo()], codec=RawCodec()) as old,

@@ -75,6 +75,7 @@ async def check_health(stub):
         await anyio.sleep(0.3)
 
 
+@pytest.mark.slow
 @virtual
 @pytest.mark.parametrize("load", [2, pytest.param(5, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
@@ -97,6 +98,7 @@ async def test_goodput_stays_near_the_capacity_and_service_recovers(work, load, 
     assert caplog.text.count("overloaded") == 1
 
 
+@pytest.mark.slow
 @virtual
 @pytest.mark.parametrize("timeout", [None, 2.4])
 @pytest.mark.parametrize("work", [b"compute", b"await first", b"await last"])
@@ -106,6 +108,7 @@ async def test_bursts_that_fit_their_deadline_succeed(work, timeout):
             assert await burst(partial(stub.unary, work, timeout=timeout), 50) == {Status.OK: 50}
 
 
+@pytest.mark.slow
 @virtual
 async def test_shed_calls_were_not_executed_and_calls_without_a_deadline_wait():
     service = Busy()
@@ -184,6 +187,7 @@ async def test_open_streams_cost_no_health_check_and_no_call_under_an_adaptive_l
             assert await status_of(partial(stub.unary, b"")) is (Status.RESOURCE_EXHAUSTED if limit else Status.OK)
 
 
+@pytest.mark.slow
 @virtual
 async def test_pool_retries_few_of_the_calls_that_were_shed():
     attempts = []

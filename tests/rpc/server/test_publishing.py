@@ -206,6 +206,7 @@ async def test_async_drain_callback_is_reported(caplog):
     assert "pass a plain function" in caplog.text
 
 
+@pytest.mark.slow
 @with_and_without_hooks
 async def test_broadcast_does_what_send_nowait_does_for_each_call(interceptors):
     async def outcome(publish):

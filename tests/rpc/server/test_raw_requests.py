@@ -180,6 +180,7 @@ async def test_reset_stream_holds_its_slot_until_the_handler_ends():
         assert (await call(peer, 7))[2]["grpc-status"] == "0"
 
 
+@pytest.mark.slow
 async def test_rapid_reset_ends_the_connection():
     """Thousands of streams opened and reset at once: GOAWAY(ENHANCE_YOUR_CALM), and no handler is left."""
     async with raw_client() as (server, peer):

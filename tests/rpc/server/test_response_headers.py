@@ -95,6 +95,7 @@ async def test_interceptor_rejection_sends_no_initial_metadata_even_with_eager_h
         assert call.initial_metadata is None or not call.initial_metadata
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sent_before", [False, True])
 async def test_changing_headers_after_they_were_sent_raises_with_the_remedy(sent_before):
     said = []

@@ -65,6 +65,7 @@ def test_status_message_is_truncated_at_a_character_boundary(text, size):
         assert len(cut) + blanks + len(encode_message(rest[blanks])) > size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["unary", "stream"])
 @pytest.mark.parametrize("text", TEXTS)
 async def test_oversized_status_message_is_truncated_and_logged(text, kind, caplog):
@@ -121,6 +122,7 @@ async def test_oversized_trailing_metadata_is_dropped_and_logged_to_keep_the_sta
     assert "16384" in record.getMessage()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/test.Echo/Unary", "/test.Echo/Count", "/test.Echo/Missing"])
 @pytest.mark.parametrize("limit", [0, 40, 130, 200, 300, 1_000, 16_384])
 async def test_status_is_sent_however_small_the_clients_header_limit(path, limit):

@@ -84,6 +84,7 @@ NAMES_NONE = [
 NO_MESSAGES = [ValueError("x"), 7, b"bytes", ["x"], Unprintable()]
 
 
+@pytest.mark.slow
 @given(st.one_of(st.integers(), st.sampled_from(list(Pair)), st.sampled_from(list(Status))))
 def test_status_of_accepts_exactly_the_codes_0_to_16(value):
     number = value.value if isinstance(value, Status) else value.value[0] if isinstance(value, Enum) else value

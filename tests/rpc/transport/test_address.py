@@ -125,6 +125,7 @@ SCHEMES = [
 ]
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(SCHEMES),
     st.one_of(st.sampled_from(["node1:80", "/run/a.sock", "10.0.0.1:80", "[::1]:80", "a/B.sock"]), st.text()),
@@ -144,6 +145,7 @@ def outcome(target):
         return None
 
 
+@pytest.mark.slow
 @given(st.one_of(st.text(), st.builds("{}{}".format, st.sampled_from(["", *SCHEMES]), st.text())))
 def test_any_target_string_round_trips_or_is_rejected_and_quoted(target):
     address = outcome(target)

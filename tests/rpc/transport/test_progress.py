@@ -50,6 +50,7 @@ async def test_keepalive_of_neither_side_ends_a_large_message_on_a_slow_link(up,
         assert len(await stub.unary((b"%d" % down).ljust(up))) == down
 
 
+@pytest.mark.slow
 async def test_pings_during_a_trickle_of_requests_are_not_strikes():
     async def requests():
         for _ in range(30):
@@ -60,6 +61,7 @@ async def test_pings_during_a_trickle_of_requests_are_not_strikes():
         assert await stub.sum(requests()) == b"30"
 
 
+@pytest.mark.slow
 async def test_keepalive_finds_a_link_that_is_cut_during_an_upload():
     link = SlowLink(0.1, 0.064)
 
@@ -87,6 +89,7 @@ async def test_slow_reader_gets_its_whole_stream(stall, pause, pauses):
     assert received == 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", [None, "cut", "setting", "memory"])
 async def test_paused_streams_are_reset_only_for_a_cause(cause, monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.http2.peer_timeouts._STALL_BUDGET", 50_000 if cause == "memory" else MIB)
@@ -171,6 +174,7 @@ async def test_client_provokes_no_reset_from_a_server_that_has_closed_with_its_r
         assert len(await EchoStub(channel).unary(b"")) == 250_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [40, 75, 110])
 async def test_stream_from_a_draining_server_survives_its_early_close(count):
     ours, theirs = SlowLink(0.1, 2, 100).pair()

@@ -109,6 +109,7 @@ async def test_timer_callback_may_add_and_cancel_other_timers(timers):
     assert len(timers) == 0
 
 
+@pytest.mark.slow
 async def test_cancelled_timers_do_not_accumulate_in_the_heap(timers):
     random = Random(7)
     now = anyio.current_time()

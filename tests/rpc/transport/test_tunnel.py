@@ -180,6 +180,7 @@ async def test_tunnel_times_out_if_connecting_to_the_proxy_hangs(monkeypatch):
             await tunnel(given, timeout=0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["plain", "glue"])
 async def test_tunnel_can_be_reopened_after_cancellation_at_any_checkpoint(server, how):
     async def one(knife):

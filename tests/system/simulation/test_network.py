@@ -147,6 +147,7 @@ def test_simulated_host_restart_resets_its_old_tcp_connections(world):
     assert found[1:] == ["refused"]
 
 
+@pytest.mark.slow
 def test_grpc_calls_recover_from_a_server_crash_on_the_simulated_network(world):
     a, b = world.hosts.values()
     answers = []

@@ -71,6 +71,7 @@ def test_every_raft_mutation_still_applies_to_the_source():
             bug.inject(patch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

@@ -30,6 +30,7 @@ QUICK = [
 NEVER = 1e9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_transaction_invariants_hold_under_simulated_faults(seed):
     """Money is conserved, all agree, reads are of one moment; and when the faults are over nothing is left."""

@@ -46,6 +46,7 @@ def test_merged_latency_histograms_equal_one_of_all_durations():
     assert (both.count, both.shortest, both.longest) == (1_000, min(first + second), max(first + second))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("most", [1, 3, 10, 1_000])
 def test_histogram_bars_count_every_duration_once(most):
     chance = Random(most)

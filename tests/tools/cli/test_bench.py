@@ -187,6 +187,7 @@ def test_html_report_has_no_scripts_or_external_resources(report):
     assert "default-src &#x27;none" in text or "default-src 'none'" in text
 
 
+@pytest.mark.slow
 def test_benchmark_report_partial_last_timeline_bar_is_scaled_to_its_rate():
     for duration, bars in [(1.0, 10), (1.05, 11)]:
         steady = report_of(LoadSettings(concurrency=10, duration=duration), lambda caller, number: anyio.sleep(0.01))

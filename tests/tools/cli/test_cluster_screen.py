@@ -251,6 +251,7 @@ def test_top_command_screen_fills_the_terminal_height_with_the_key_help_last():
         assert lines[-1].startswith("the keys")
 
 
+@pytest.mark.slow
 def test_top_command_selected_row_is_scrolled_into_view():
     targets = [f"10.0.1.{number}:1" for number in range(100)]
     screen = cluster_screen(overview(NodeList(targets, 0.0), 3.0))

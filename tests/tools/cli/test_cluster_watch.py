@@ -191,6 +191,7 @@ class Watching:
         return await self._tasks.__aexit__(*error)
 
 
+@pytest.mark.slow
 async def test_cluster_monitor_keeps_polling_other_nodes_while_one_does_not_respond():
     """The others are asked on and on while it is waited for."""
     async with fake_cluster("node-1", "node-2", "node-3") as (servers, nodes):
@@ -224,6 +225,7 @@ async def test_unresponsive_node_is_reported_as_timed_out():
             await until(lambda: ["timed out" in sighting.failure for sighting in census] == [True])
 
 
+@pytest.mark.slow
 async def test_watch_sees_a_restarted_node_without_waiting_for_backoff():
     server = await Server([FakeNode("node-1")]).open()
     [target] = await server.listen("127.0.0.1:0")

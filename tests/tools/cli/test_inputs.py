@@ -63,6 +63,7 @@ def redirect(monkeypatch, encoding):
     return sys.stdout.buffer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["doc", "labels"])
 @pytest.mark.parametrize("name", ["Person", "https://schema.org/Person", "e.E"])
 def test_call_command_treats_a_json_type_key_outside_protobuf_any_as_an_ordinary_key(field, name, options, capsys):
@@ -71,6 +72,7 @@ def test_call_command_treats_a_json_type_key_outside_protobuf_any_as_an_ordinary
     assert json.loads(capsys.readouterr().out) == request
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [

@@ -91,6 +91,7 @@ def test_kv_cli_commands_print_keys_and_values(cluster, orbit_net):
     assert [one["name"] for one in json.loads(orbit_net("members", "list", endpoint, "--json")[1])["members"]] == ["m0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [(members, 1)], indirect=True)
 def test_txn_accepts_a_bom_and_crlf_and_rejects_invalid_text(cluster, orbit_net):
     text = "\r\nput k é\r\nget k\r\n"
@@ -124,6 +125,7 @@ def test_kv_and_members_commands_print_the_same_as_etcdctl(cluster, orbit_net):
     assert listed["members"] == json.loads(etcdctl(endpoint, "member", "list", "-w", "json")[1])["members"]
 
 
+@pytest.mark.slow
 @clusters(3)
 def test_cluster_commands_work_through_any_member_and_skip_dead_endpoints(cluster, orbit_net, tmp_path):
     first = cluster[0]

@@ -57,6 +57,7 @@ async def test_schema_error_names_the_type_of_a_missing_import():
             await schema.message_class("a.M")
 
 
+@pytest.mark.slow
 async def test_schema_supplies_well_known_types_that_the_server_omits():
     schema = Schema(Counted(file("a", "google/protobuf/timestamp.proto", field=".google.protobuf.Timestamp")))
     message = (await schema.message_class("a.M"))()
@@ -135,6 +136,7 @@ def ordered(proto):
     return proto
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("text", [PROTO2, EDITION], ids=["proto2", "edition"])
 async def test_printed_proto_text_compiles_to_the_original_descriptor(text, tmp_path):

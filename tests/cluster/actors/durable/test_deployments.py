@@ -59,6 +59,7 @@ NewRefund = make_dataclass("Refund", [("amount", int), ("reason", str), ("by", s
 # --- unions ---
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(("charge", "refund"), [(NewCharge, Refund), (Charge, NewRefund), (NewCharge, NewRefund)])
 async def test_stored_union_value_keeps_its_class_across_a_code_upgrade_and_rollback(deploy, charge, refund):
     old, new = holder(list[Charge | Refund]), holder(list[charge | refund])
@@ -140,6 +141,7 @@ async def test_actor_state_migration_may_reorder_or_convert_union_members(deploy
     assert "has given a stored Charge the fields of Refund" in caplog.text
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("annotation", [Charge, Charge | int])
 async def test_loading_a_union_member_that_the_class_no_longer_has_fails(deploy, annotation):
     await put(await deploy(holder(Charge | Refund)), Refund(2, "x"))
@@ -164,6 +166,7 @@ def till(charge):
     return new_class("Till", (Actor[Purse],), exec_body=lambda namespace: namespace.update(add=add))
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("caller", [Charge, NewCharge])
 async def test_argument_and_result_keep_their_class_between_versions(virtual_time, caller):
     async with nodes(till(NewCharge)) as both:
@@ -192,6 +195,7 @@ def set_line(index, make):
     return lambda self, line: self.state.lines.__setitem__(index, make(self.state.lines[index], line))
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("options", [{}, {"frozen": True, "slots": True}])
 @pytest.mark.parametrize(
     ("change", "lines"),
@@ -247,6 +251,7 @@ class NewPoint(NamedTuple):
     y: int = 7
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_stored_named_tuple_and_typed_dict_may_gain_a_field_between_versions(deploy):
     row, new_row = TypedDict("Row", {"a": int}), TypedDict("Row", {"a": int, "b": int}, total=False)
     old, new = holder(tuple[list[Point], row]), holder(tuple[list[NewPoint], new_row])
@@ -323,6 +328,7 @@ async def test_old_code_keeps_unknown_fields_of_protobuf_messages(deploy, store)
     assert found == new([item("d"), item("c", "1"), item("b")], "2")
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     ("make", "note"),
     [(lambda old: type(old)("a"), ""), (lambda old: type(old)("b"), ""), (copy, "1"), (deepcopy, "1"), (replace, "1")],
@@ -463,6 +469,7 @@ async def test_old_node_stores_the_unknown_fields_of_a_new_callers_argument(virt
             await both.client.ref("Account").invoke("pay", {"amount": 5, "curency": "USD"})
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("from_0_2_0", [False, True])
 @pytest.mark.parametrize("caller", [Payment, NewPayment])
 async def test_idempotency_key_is_recognised_after_a_class_gains_a_field(virtual_time, store, caller, from_0_2_0):
@@ -579,6 +586,7 @@ def echoing(entry):
     return holder(int, echo=echo)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("node_is_new", [False, True])
 async def test_union_result_keeps_its_class_across_code_versions_and_idempotent_replay(
     actor_cluster, store, node_is_new

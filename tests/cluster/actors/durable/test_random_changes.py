@@ -247,6 +247,7 @@ async def check(seed, outcomes):
                     assert is_same(meaning, read), f"seed {seed}: after {edit}, {meaning} is read as {read}"
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     ("anyio_backend", "seeds"),
     [("trio", range(2)), pytest.param("asyncio", range(2, 60), marks=pytest.mark.slow)],

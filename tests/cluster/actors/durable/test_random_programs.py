@@ -181,6 +181,7 @@ async def check(seed):
     return usual[1]
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 40), marks=pytest.mark.slow)], ids=["few", "many"])
 async def test_reloading_actor_state_after_every_call_changes_no_result_or_stored_record(virtual_time, seeds):
     assert sum([await check(seed) for seed in seeds]) > 5 * len(seeds)

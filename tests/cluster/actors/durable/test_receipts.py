@@ -91,6 +91,7 @@ def test_delayed_actor_call_is_not_applied_after_its_deduplication_record_is_evi
     assert outcome(receipts, Header("slow clock", 1, 1), now) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lead", [0, 5, MINUTE, YEAR])
 @pytest.mark.parametrize("wait", [1, 10 * MINUTE, 2 * YEAR])
 def test_actor_caller_with_a_fast_clock_causes_no_duplicate_execution_and_fails_no_other_caller(lead, wait):
@@ -132,6 +133,7 @@ def test_calls_succeed_again_after_the_clock_of_the_actors_node_is_corrected():
     assert outcome(receipts, Header("node.0", 1, NOW + YEAR)).platform == SAVE_IN_DOUBT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_saved_actor_call_is_never_executed_again_under_any_caller_clock_skew(seed):
     random, receipts, now, calls = Random(seed), Receipts(), NOW, []

@@ -284,6 +284,7 @@ async def test_actor_state_is_limited_to_512_kib_of_utf8(actor_cluster):
         await run(actor, lambda self: setattr(self.state, "value", "é" * 262_200))
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_random_default_value_is_persisted_by_a_read_only_turn(actor_cluster):
     random = Random(1)
     kind = scripted(make_dataclass("Trial", [("group", str, field(default_factory=lambda: random.choice("AB")))]))

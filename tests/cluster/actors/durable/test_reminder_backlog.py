@@ -186,6 +186,7 @@ def test_starting_invocations_of_one_cohort_leave_capacity_for_the_next():
     assert started.total() <= 512
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_local", "first", "total"), [(True, 3_687, 6_144), (False, 461, 768)])
 def test_slow_invocations_of_one_type_leave_capacity_for_other_types(is_local, first, total):
     budget = Budget()

@@ -369,6 +369,7 @@ class Alarm(Actor[Purse]):
             raise InvocationFailed(reason * 1_000) if reason else ValueError("s3cret")
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_reminder_records_its_last_failure_until_it_succeeds(actor_cluster):
     cluster = await actor_cluster(Alarm, store=(store := ScriptedStore()))
     await cluster.actor(Alarm, "private").start(1, "")

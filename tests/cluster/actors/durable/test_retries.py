@@ -194,6 +194,7 @@ async def with_many_keys(actor_cluster, store, count):
     return cluster
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     ("method", "count"), [("reserve_all", 6), pytest.param("relay", 30, marks=pytest.mark.slow)], ids=["few", "most"]
 )
@@ -214,6 +215,7 @@ async def test_idempotency_keys_are_archived_so_that_a_transaction_fits_the_comm
     assert (whole["format"], len(whole["keys"]["receipts"])) == (1, 1_000)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("step", range(3))
 @pytest.mark.parametrize("error", [CommitFailed(), CommitUnknown()], ids=["failed", "unknown"])
 async def test_store_failure_while_idempotency_keys_are_archived_loses_no_key(actor_cluster, step, error):

@@ -148,6 +148,7 @@ async def test_accepted_change_stays_accepted_and_covers_no_other(actor_cluster,
         await cluster.restart(OLD)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_nodes_that_start_together_all_record_their_schemas(store):
     async def method(self) -> None: ...
 

@@ -143,6 +143,7 @@ CASES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new", "expected"), CASES, ids=map(str, range(len(CASES))))
 def test_change_of_a_type_matches_its_rules(old, new, expected):
     old, new = (
@@ -189,6 +190,7 @@ def test_message_of_googles_library_is_described_by_names_numbers_and_types():
     assert compare(found, found) == []
 
 
+@pytest.mark.slow
 def test_version_is_trusted_for_the_state_but_not_for_reminders():
     async def old(self, amount: int, fee: int) -> None: ...
     async def swapped(self, fee: int, amount: int) -> None: ...
@@ -202,6 +204,7 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     assert rules(schema(str, _pay=old), schema(str)) == ["method"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("deployments", "expected"),
     [

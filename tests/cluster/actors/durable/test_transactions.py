@@ -150,6 +150,7 @@ async def test_actor_transaction_reports_a_failed_commit_and_a_delayed_commit_ap
         assert await balances(cluster) == [9, 11]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_transaction_with_more_than_32_actors_is_rejected(funded):
     with pytest.raises(InvocationFailed, match="33 actors; the limit is 32"):
         await (await funded()).actor(Bank).total([str(number) for number in range(33)])

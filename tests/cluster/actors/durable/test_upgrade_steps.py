@@ -118,6 +118,7 @@ async def test_unconverted_record_fails_until_its_step_is_back(deploy, store, ea
     assert expected in await run(cluster.actor(right), lambda self: vars(self.state).values())
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     "releases",
     [
@@ -157,6 +158,7 @@ async def test_step_may_leave_a_field_that_replaces_another_to_its_default(deplo
     assert await run((await deploy(release)).actor(release), lambda self: self.state.total) is None
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_record_that_returns_after_a_migration_fails_until_it_is_accepted(deploy, store):
     cluster, bare = await deploy(EUROS), purse(2, balance=Decimal)
     old = store.records["Box"].data
@@ -201,6 +203,7 @@ async def test_history_of_0_4_0_is_trusted_unless_a_conversion_is_deleted(deploy
     assert bool(await migrate(cluster, store)) == fails
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("condition", [lambda value: value is None, lambda value: type(value) is str])
 async def test_step_that_only_tests_the_identity_of_a_value_exists(deploy, store, condition):
     release = purse(2, {1: lambda data: condition(data["balance"]) and data.update(balance=1)}, STRICT, balance=int)

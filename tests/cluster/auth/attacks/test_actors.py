@@ -102,6 +102,7 @@ async def test_probes_triggered_by_forged_status_announcements_are_rate_limited(
         assert anyio.current_time() - began > 4
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_real_drain_announcement_is_accepted_with_or_without_security():
     for secured in (True, False):
         async with cluster("n1", "n2", security=security(secured)) as ((first, second), wires):
@@ -169,6 +170,7 @@ async def test_non_member_client_can_invoke_local_remote_and_routed_actors(secur
         assert refused(first) == refused(second) == 0
 
 
+@pytest.mark.slow(all_loops=True)
 @SECURED
 async def test_client_cannot_cancel_actor_calls_of_another_stream(secured):
     async with cluster("n1", "c1", security=security(secured)) as ([node, caller], wires):
@@ -372,6 +374,7 @@ async def test_closing_a_stream_discards_its_queued_invocations(secured, where):
         assert Ledger.log == {caller.ref("Ledger", key).reference: ["begun"]}
 
 
+@pytest.mark.slow(all_loops=True)
 @SECURED
 async def test_forwarded_client_calls_cannot_fill_the_link_to_another_node(secured):
     settings = replace(FAST, max_pending=64)
@@ -388,6 +391,7 @@ async def test_forwarded_client_calls_cannot_fill_the_link_to_another_node(secur
         Ledger.gates["g"].set()
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("source", [None, "somebody"])
 async def test_authorize_hook_allows_or_denies_each_invocation_separately(source):
     said = []

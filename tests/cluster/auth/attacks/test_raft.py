@@ -101,6 +101,7 @@ async def test_outsider_cannot_add_itself_as_a_voter_with_a_forged_entry(securit
         assert not any("default:m" in repr(member.transport) for member in scene.cluster)
 
 
+@pytest.mark.slow(all_loops=True)
 @names
 async def test_snapshot_from_an_outsider_is_denied_before_it_is_fully_sent(security, name):
     members = encode_membership(Membership.of([f"default:{node}" for node in "abc"]))
@@ -118,6 +119,7 @@ async def test_snapshot_from_an_outsider_is_denied_before_it_is_fully_sent(secur
         assert len(sent) < 100
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_append_with_a_wrong_or_malformed_cluster_id_is_denied(security):
     async with attacked(security) as scene:
         for number in ("1", "0", "-1", str(2**64), "9" * 10_000, "x", "²"):
@@ -186,6 +188,7 @@ def _data(peer, stream_id, content):
     ]
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_leadership_transfer_succeeds_while_an_outsider_floods_vote_requests(security):
     async with running(security=security) as cluster:
         leader = await cluster.leader()

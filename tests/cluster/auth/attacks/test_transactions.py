@@ -131,6 +131,7 @@ async def test_prepare_from_an_outsider_is_denied_under_any_node_name(secure, na
         assert (cluster.balance("b"), cluster.nodes["b"].participants.in_doubt) == (100, 0)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("name", NAMES)
 async def test_transactional_read_from_an_outsider_is_denied(secure, name):
     async with attacked(secure) as (cluster, stub):
@@ -154,6 +155,7 @@ async def test_outsider_cannot_lock_an_actor_by_flooding_prepares(secure):
         assert cluster.nodes["b"].participants.doubtful == []
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_non_member_cannot_make_a_2pc_participant_treat_future_transactions_as_pruned(secure):
     async with attacked(secure, participant_config=ParticipantConfig(remembered=1)) as (cluster, stub):
         await transfer(cluster.nodes["a"], account("b"), account("c"), 1)
@@ -167,6 +169,7 @@ async def test_non_member_cannot_make_a_2pc_participant_treat_future_transaction
         assert [place for (_, log_id), place in horizons.items() if log_id != log or place >= 2**62] == []
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_prepares_forged_for_a_down_coordinator_abort_when_it_returns():
     async with attacked(None, participant_config=replace(CURIOUS, max_in_doubt=10)) as (cluster, stub):
         await cluster.stop("c")
@@ -180,6 +183,7 @@ async def test_prepares_forged_for_a_down_coordinator_abort_when_it_returns():
         assert [cluster.balance("b", number) for number in range(5)] == [100] * 5
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_outsider_cannot_commit_or_abort_an_in_doubt_transaction(secure):
     async with attacked(secure, participant_config=QUIET) as (
         cluster,
@@ -202,6 +206,7 @@ async def test_outsider_cannot_commit_or_abort_an_in_doubt_transaction(secure):
         await participants.abort(account("b"), ours, "the test is over")
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_outsider_cannot_vote_or_acknowledge_for_a_participant(secure):
     async with attacked(secure) as (cluster, stub):
         coordinator = cluster.nodes["b"].coordinator
@@ -279,6 +284,7 @@ async def test_outsider_cannot_prepare_or_commit_through_the_2pc_message_stream(
         assert (cluster.balance("b"), cluster.nodes["b"].participants.in_doubt) == (100, 0)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_2pc_message_stream_rejects_a_changed_sender_and_oversized_frames():
     async with attacked(None) as (_, stub):
         stub = TransactionExchangeStub(stub.channel)

@@ -471,6 +471,7 @@ class Big:
         return "x" * size
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.anyio
 @pytest.mark.parametrize("local", [False, True])
 async def test_message_size_limit_applies_to_local_and_remote_actors_alike(local):

@@ -158,11 +158,13 @@ def test_duration_rejects_non_numeric_values_and_quotes_them(value, zero, endles
         assert str(caught.value).startswith(f"its name is {shown(value)}; it must be ")
 
 
+@pytest.mark.slow
 @given(st.one_of(st.floats(allow_nan=False), st.integers(-(10**300), 10**300), st.timedeltas()))
 def test_call_timeout_accepts_negative_zero_and_infinite_values(value):
     assert timeout_of(value) == seconds(value)
 
 
+@pytest.mark.slow
 @given(st.floats(allow_nan=False))
 def test_duration_accepts_zero_and_infinity_only_when_enabled(value):
     for zero in (False, True):

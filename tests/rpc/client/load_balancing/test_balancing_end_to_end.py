@@ -82,6 +82,7 @@ async def test_only_wait_for_ready_calls_survive_an_outage_of_all_backends():
         assert not channel.transport._pick_queue
 
 
+@pytest.mark.slow
 async def test_pick_first_fails_over_to_next_server_and_does_not_fail_back():
     async with fleet(3) as (servers, channel, stub):
         assert await counts(stub, 5) == {0: 5}
@@ -106,6 +107,7 @@ async def test_pick_first_with_shuffle_picks_different_servers_for_different_see
     assert len(seen) > 1
 
 
+@pytest.mark.slow
 async def test_least_request_avoids_a_slow_server():
     """A server that does not answer keeps its few calls and gets hardly any more."""
     async with fleet(4, balancing=LeastRequest(choices=3)) as (servers, channel, stub):
@@ -129,6 +131,7 @@ async def test_least_request_avoids_a_slow_server():
         assert answers.total() == 200
 
 
+@pytest.mark.slow
 async def test_ring_hash_moves_only_keys_of_a_stopped_server_and_moves_them_back():
     async with fleet(4, balancing=RingHash(header="user")) as (servers, channel, stub):
 
@@ -170,6 +173,7 @@ async def test_ring_hash_without_key_does_not_wait_for_a_silent_backend():
                 assert await counts(EchoStub(channel), 30, timeout=5) == {0: 30}
 
 
+@pytest.mark.slow
 async def test_ring_hash_without_key_connects_one_backend_at_a_time():
     """gRFC A76: the first call wakes one backend, and later ones the rest."""
     async with fleet(4, balancing=RingHash(header="user")) as (_, channel, stub):
@@ -178,6 +182,7 @@ async def test_ring_hash_without_key_connects_one_backend_at_a_time():
         assert set(await counts(stub, 60)) == {0, 1, 2, 3}
 
 
+@pytest.mark.slow
 async def test_weighted_round_robin_follows_weights_in_a_static_target():
     async with servers_only(3) as servers:
         target = "static:" + ",".join(f"{one};weight={n + 1}" for n, one in enumerate(servers.targets))
@@ -326,6 +331,7 @@ async def test_closing_a_balanced_channel_rejects_queued_and_later_calls(balanci
     assert refused.count("the channel is closed") >= 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("balancing", [RoundRobin(), LeastRequest(), WeightedRoundRobin()])
 async def test_a_hedge_goes_to_another_server(balancing):
     """Of three servers two stand still: the third attempt meets the one that does not, whatever chance says."""

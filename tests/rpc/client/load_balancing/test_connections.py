@@ -84,6 +84,7 @@ async def dialled(call, *, balancing=None, **behaviours):
         server.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["hangs", "mute"])
 @pytest.mark.usefixtures("virtual_time")
 async def test_pick_first_races_next_address_after_250_ms_without_a_handshake(behaviour):
@@ -170,6 +171,7 @@ async def test_idle_backends_stay_disconnected_until_next_call_reconnects_all():
         await until(lambda: len(made) == 3)
 
 
+@pytest.mark.slow
 async def test_backend_that_went_down_while_idle_is_redialed_until_it_returns():
     settings = ChannelSettings(idle_timeout=0.05, backoff=FAST.backoff)
     async with fleet(2, balancing=RoundRobin(), settings=settings) as (servers, channel, stub):
@@ -237,6 +239,7 @@ async def test_closing_a_subchannel_pool_shuts_down_its_channels():
                     await stub.having(wait_for_ready=patient).unary(b"x")
 
 
+@pytest.mark.slow
 async def test_each_backend_certificate_is_verified_against_its_resolved_name(site):
     async with servers_only(2, tls=site.for_mtls()) as servers:
         port = [target.rpartition(":")[2] for target in servers.targets]

@@ -112,6 +112,7 @@ async def test_backend_is_unhealthy_until_its_lost_health_watch_is_reopened():
         assert await answers(stub, 1) == {0}
 
 
+@pytest.mark.slow
 async def test_ring_hash_moves_keys_off_an_unhealthy_backend_until_it_recovers():
     registries = Registries()
     config = ServiceConfig(balancing=RingHash(), health_check="shop")

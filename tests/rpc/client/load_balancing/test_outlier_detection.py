@@ -132,6 +132,7 @@ def test_equally_failing_hosts_are_ejected_only_by_failure_percentage():
     assert found.sweep(10.0, Random(1)) == [], "the threshold itself is allowed"
 
 
+@pytest.mark.slow
 def test_enforcement_percentage_is_the_probability_of_ejection():
     ejected = 0
     for seed in range(500):

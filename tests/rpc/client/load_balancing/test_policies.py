@@ -73,6 +73,7 @@ def test_edf_scheduler_interleaves_heavy_and_light_items(random):
         assert max(b - a for a, b in pairwise(places)) <= 14
 
 
+@pytest.mark.slow
 def test_edf_scheduler_rebuilt_after_every_pick_still_follows_weights(random):
     weights = [1.0] * 8 + [2.0] * 4
     counts = Counter(EdfScheduler(range(12), weights, random).pick() for _ in range(20_000))
@@ -167,6 +168,7 @@ def test_xxh64_matches_published_test_vectors(data, digest):
     assert xxh64(data) == digest
 
 
+@pytest.mark.slow
 def test_hash_ring_has_minimum_size_rounded_up_to_whole_entries_per_host():
     """gRFC A42: the lightest host has a whole number of places, so that there are at least the smallest number."""
     assert len(Ring.of([("a:1", 1.0)], smallest=1_024, largest=4_096)) == 1_024
@@ -215,6 +217,7 @@ def test_fixed_size_ring_moves_at_most_twice_the_share_of_a_removed_host():
     assert before.share(9) <= moved <= 2.1 * before.share(9)
 
 
+@pytest.mark.slow
 def test_ring_entries_per_weight_are_halved_until_the_ring_fits_max_size():
     hosts = [("a:1", 1.0), ("b:1", 2.0), ("c:1", 0.001)]
     assert len(Ring.of(hosts, smallest=1, largest=4_096, places=100)) == 301
@@ -224,6 +227,7 @@ def test_ring_entries_per_weight_are_halved_until_the_ring_fits_max_size():
     assert len(ring_of([f"h{n}:1" for n in range(5_000)], RingHash())) == 5_000
 
 
+@pytest.mark.slow
 def test_keys_of_excluded_hosts_go_to_the_next_host_on_the_ring():
     ring = ring_of(NAMES, RingHash())
     for live in ({0, 1, 2, 3, 4, 5, 6, 7, 8}, {2, 7}, {5}):

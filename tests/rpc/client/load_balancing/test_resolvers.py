@@ -495,6 +495,7 @@ def test_single_target_with_default_policy_uses_no_balancer():
     assert not isinstance(Channel("127.0.0.1:1", balancing=RoundRobin()).transport, Subchannel)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("balancing", [RoundRobin(), LeastRequest(), RingHash(), PickFirst()], ids=repr)
 async def test_calls_queued_on_a_removed_address_move_to_the_new_backend(balancing):
     one = ServerSettings(max_concurrent_streams=1)

@@ -78,6 +78,7 @@ async def test_all_four_kinds_of_call_return_their_messages(protocol, compressio
         assert stub.channel.subchannel.streams == 0
 
 
+@pytest.mark.slow
 async def test_retry_policy_repeats_unary_and_streaming_calls_that_got_no_message(protocol):
     class Flaky(Echo):
         attempts = 0
@@ -163,6 +164,7 @@ async def test_unread_stream_buffers_a_bounded_amount_and_blocks_no_other_call(p
         assert {len(await anext(replies)) for _ in range(50)} == {50_000}
 
 
+@pytest.mark.slow
 async def test_calls_beyond_the_connection_or_stream_limit_wait_and_succeed(protocol):
     async def call(message):
         assert await stub.unary(message) == message

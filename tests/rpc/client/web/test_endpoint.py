@@ -74,6 +74,7 @@ def test_path_without_a_scheme_is_rejected_with_the_remedy(target):
         Channel(target, protocol="connect")
 
 
+@pytest.mark.slow
 async def test_shared_credentials_negotiate_each_channels_http_version_through_a_tunnel(site):
     tls, found = Credentials.for_client(site.for_client()), []
     async with Server([Echo()], codec=RawCodec(), tls=site.for_server(), web=True) as server:

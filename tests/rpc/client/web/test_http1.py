@@ -284,6 +284,7 @@ async def test_native_only_server_is_named_in_the_error():
                 await EchoStub(channel).unary(b"")
 
 
+@pytest.mark.slow
 def test_fast_path_reads_each_response_that_it_accepts_as_h11_does():
     chance, accepted = random.Random(1), 0
     names = [b"Content-Length", b"connection", b"Keep-Alive", b"transfer-encoding", b"a", b"B_c", b"d"]

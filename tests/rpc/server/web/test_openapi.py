@@ -23,6 +23,7 @@ async def served(**settings):
         return (await client.request("GET", "/api")).json
 
 
+@pytest.mark.slow
 async def test_the_document_has_field_behaviors_streams_and_raw_bodies():
     found = await served(json_proto_names=True)
     schemas, paths = found["components"]["schemas"], found["paths"]

@@ -212,6 +212,7 @@ async def test_channelz_lists_a_listen_socket_per_server_address(watched, tmp_pa
     assert (tcp.remote, unix.remote) == (None, None)
 
 
+@pytest.mark.slow
 async def test_channelz_reports_tls_cipher_and_peer_certificate(watched, site):
     _, target = await watched.server(tls=site.for_mtls())
     _, stub = await watched.channel(target, tls=site.with_certificate())
