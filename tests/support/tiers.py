@@ -5,7 +5,8 @@ Each case is in exactly one tier; without the option all cases run. The slow tie
 - the tests marked ``slow`` or ``stress``, and the folders in :data:`SLOW_FOLDERS`;
 - of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`;
 - of a test with many combinations of parameters, all but a sample in which each value occurs;
-- of an async test, all but :data:`ASYNC_CASES` cases, except in those two lists and if it depends on the interpreter.
+- of an async test, all cases but one, except in those two lists and if it depends on the interpreter. Such cases are
+  expensive: most start a server or a cluster.
 
 ``--tier=windows`` is the quick tier plus the tests marked ``windows``. ``--one-loop`` spares the tests marked
 ``slow(all_loops=True)``.
@@ -50,8 +51,6 @@ NETWORK_LAYER = (
 """Path prefixes of the core: streaming, health, the transaction and Raft transports, the pool and generated code."""
 SAMPLE_ABOVE = 24
 """The number of cases above which a test is sampled."""
-ASYNC_CASES = 2
-"""The size of the sample of an async test. Its cases are expensive: most start a server or a cluster."""
 INTERPRETER = re.compile(r"/sync/|/test_(host_loop|letting_go|macos|reference_cycles|threads|windows)\.py")
 """With the markers ``cpython`` and ``jit``, the tests that depend on the interpreter or the system."""
 LOOP = "anyio_backend"
@@ -125,7 +124,7 @@ def _limit(case):
         or INTERPRETER.search(case.nodeid)
         or any(marker.name in ("cpython", "jit") for marker in case.iter_markers())
     )
-    return ASYNC_CASES if iscoroutinefunction(case.function) and not is_exempt else None
+    return 1 if iscoroutinefunction(case.function) and not is_exempt else None
 
 
 def _sample(cases):
