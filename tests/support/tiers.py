@@ -44,7 +44,6 @@ NETWORK_LAYER = (
     "cluster/transactions/test_service.py",
     "compiler/test_services.py",
     "rpc/client/test_pool",
-    "rpc/client/test_transport_config.py",
     "rpc/client/test_transports.py",
     "rpc/services/health/",
 )
