@@ -3,10 +3,13 @@
 Each case is in exactly one tier; without the option all cases run. The slow tier has:
 
 - the tests marked ``slow`` or ``stress``, and the folders in :data:`SLOW_FOLDERS`;
-- of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS`;
-- of a test with many combinations of parameters, all but a sample in which each value occurs.
+- of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`;
+- of a test with many combinations of parameters, all but a sample in which each value occurs;
+- of an async test, all cases but one, except in those two lists and if it depends on the interpreter. Such cases are
+  expensive: most start a server or a cluster.
 
-``--tier=windows`` is the quick tier plus the tests marked ``windows``.
+``--tier=windows`` is the quick tier plus the tests marked ``windows``. ``--one-loop`` spares the tests marked
+``slow(all_loops=True)``.
 
 The loop and the sample follow from the test's name and ``TEST_ORBIT_NET_SEED``.
 
@@ -16,7 +19,10 @@ depend on what is installed. ``make slow`` checks this by comparing the files th
 
 import re
 from collections import defaultdict
+from functools import cache
 from hashlib import blake2b
+from inspect import iscoroutinefunction
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -26,10 +32,26 @@ from support.seeding import SEED
 TESTS = Path(__file__).parents[1]
 SLOW_FOLDERS = ("interop/", "system/chaos/")
 """Folders that the quick tier does not even import."""
+SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress)\b", re.MULTILINE)
+"""Nor does it import a file that is marked as a whole."""
 ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
 """Folders whose subject differs between the event loops."""
+NETWORK_LAYER = (
+    "cluster/actors/test_connection_service.py",
+    "cluster/raft/test_grpc_transport.py",
+    "cluster/transactions/test_grpc_transport.py",
+    "cluster/transactions/test_orbit_docs_examples.py",
+    "cluster/transactions/test_service.py",
+    "compiler/test_services.py",
+    "rpc/client/test_pool",
+    "rpc/client/test_transports.py",
+    "rpc/services/health/",
+)
+"""Path prefixes of the core: streaming, health, the transaction and Raft transports, the pool and generated code."""
 SAMPLE_ABOVE = 24
 """The number of cases above which a test is sampled."""
+INTERPRETER = re.compile(r"/sync/|/test_(host_loop|letting_go|macos|reference_cycles|threads|windows)\.py")
+"""With the markers ``cpython`` and ``jit``, the tests that depend on the interpreter or the system."""
 LOOP = "anyio_backend"
 
 
@@ -40,8 +62,19 @@ def pytest_addoption(parser):
     parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
 
 
+def pytest_configure():
+    for prefix in ALL_LOOPS + NETWORK_LAYER:
+        if not any(TESTS.glob(f"{prefix}*")):
+            raise pytest.UsageError(f"{__file__} lists {prefix}, which does not exist")
+
+
 def pytest_ignore_collect(collection_path, config):
-    return (config.getoption("tier") in ("quick", "windows") and _is_in(collection_path, SLOW_FOLDERS)) or None
+    tier = config.getoption("tier")
+    if tier in ("quick", "windows") and _is_in(collection_path, SLOW_FOLDERS):
+        return True
+    if tier == "quick" and collection_path.match("test_*.py") and SLOW_FILE.search(collection_path.read_bytes()):
+        return True
+    return None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -50,7 +83,8 @@ def pytest_collection_modifyitems(config, items):
     yield
     pattern, chosen = config.getoption("one_loop"), {}
     for item in sorted(items, key=lambda item: _shuffled(item.nodeid)):
-        is_shared = pattern and item.get_closest_marker("slow") and re.search(pattern, item.nodeid)
+        slow = item.get_closest_marker("slow")
+        is_shared = pattern and slow and not slow.kwargs.get("all_loops") and re.search(pattern, item.nodeid)
         chosen.setdefault((item.nodeid.partition("[")[0], *_values(item, loops=False)) if is_shared else item, item)
     kept = set([*chosen.values()][:: config.getoption("sample")])
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
@@ -79,12 +113,22 @@ def quick_cases(items):
         marked = item.get_closest_marker("slow") or item.get_closest_marker("stress")
         if not marked and not _is_in(item.path, SLOW_FOLDERS):
             tests[item.nodeid.partition("[")[0]].append(item)
-    return {item for cases in tests.values() for item in _sample(cases)}
+    return {item for cases in tests.values() for item in islice(_sample(cases), _limit(cases[0]))}
+
+
+def _limit(case):
+    """Return the most cases that the quick tier takes from the test of ``case``, or None for no limit."""
+    is_exempt = (
+        _is_in(case.path, ALL_LOOPS + NETWORK_LAYER)
+        or INTERPRETER.search(case.nodeid)
+        or any(marker.name in ("cpython", "jit") for marker in case.iter_markers())
+    )
+    return 1 if iscoroutinefunction(case.function) and not is_exempt else None
 
 
 def _sample(cases):
     """Yield each case of one test that adds something to those before it, in a shuffled order."""
-    all_loops, seen = _is_in(cases[0].path, ALL_LOOPS), set()
+    all_loops, seen = _is_in(cases[0].path, ALL_LOOPS + NETWORK_LAYER), set()
     for case in sorted(cases, key=lambda case: _shuffled(case.nodeid)):
         values = _values(case, loops=all_loops)
         features = set(values) if len(cases) > SAMPLE_ABOVE else {tuple(values)}
@@ -102,5 +146,6 @@ def _shuffled(name):
     return blake2b(f"{SEED} {name}".encode()).digest()
 
 
+@cache
 def _is_in(path, folders):
     return TESTS in path.parents and f"{path.relative_to(TESTS).as_posix()}/".startswith(folders)
