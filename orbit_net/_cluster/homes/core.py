@@ -10,10 +10,11 @@ their records by keeping the highest version of each entry.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.placement import choose
+from orbit_net._cluster.home_record import Home, Record
 from orbit_net.errors import ConfigurationError, TransactionRefused
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
 
@@ -27,14 +28,6 @@ UNKNOWN: Final = 0
 """The log ID of a node that may have had state, but has not reported a log."""
 MEMORY: Final = 1
 """The log ID of every log in memory. Such a node has opted out of durability, so a restart is no loss."""
-
-
-class Home(NamedTuple):
-    """The node and the vote log that store a shard."""
-
-    node: NodeId
-    log_id: int
-    version: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,32 +44,6 @@ class View:
     def shards_on(self, node: NodeId) -> frozenset[NodeId]:
         """Return the shards whose home is ``node``."""
         return frozenset(shard for shard, home in self.homes.items() if home.node == node)
-
-
-@dataclass(frozen=True, slots=True)
-class Record:
-    """The stored record of homes of one node.
-
-    Args:
-        homes: The home of each shard; empty until the nodes have agreed.
-        origin: The ID of the restore that created the cluster, if one did.
-        held: The shards whose state was put into this node's log. An older copy of the folder has the same log ID, and
-            is detected by this if it lacks a shard.
-        fresh: The node started with an empty folder, and has no record yet.
-        unconfirmed: No other node is known to store this node's entries, so the loss of its log would go unnoticed.
-        target: The node to which this one is moving its shards. It does not vote meanwhile.
-        source: The node whose states are being written into this node's log.
-        restoring: A restore has started to write the folder and has not finished.
-    """
-
-    homes: Mapping[NodeId, Home] = field(default_factory=dict)
-    origin: str = ""
-    held: frozenset[NodeId] = frozenset()
-    fresh: bool = False
-    unconfirmed: bool = False
-    target: NodeId | None = None
-    source: NodeId | None = None
-    restoring: bool = False
 
 
 class HomesCore:

@@ -16,7 +16,8 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._cluster.homes.core import MEMORY, HomesCore, Record, names, shards_of
+from orbit_net._cluster.home_record import Record
+from orbit_net._cluster.homes.core import MEMORY, HomesCore, names, shards_of
 from orbit_net._cluster.homes.encoding import view_from_proto, view_to_proto
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.transactions.custody import Custody

@@ -20,6 +20,7 @@ from anyio import to_thread
 
 from orbit_net._base.aio.lifecycle import close_in_turn, detach_from_root
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._cluster.home_record import Record, encode_homes
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.folders import names_in
@@ -46,10 +47,7 @@ _HOMES_EXPOSED: Final = "they may read, move and discard all transactional state
 
 # All that the logs hold while they are unused. A test compares it with what the feature writes.
 _FILES: Final = ["lock", "log-000000000001", "manifest", "mark"]
-_NO_HOMES: Final = (
-    b'{"format":1,"homes":{},"origin":"","held":[],"fresh":true,"unconfirmed":false,"target":null,"source":null,'
-    b'"restoring":false}'
-)
+_NO_HOMES: Final = encode_homes(Record(fresh=True))
 _OPENED: Final = re.compile(rb'\["opened",(\d+)\]')
 
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._cluster.homes.core import Record
+from orbit_net._cluster.home_record import Record
 from orbit_net._cluster.homes.directory import HomeDirectory
 from orbit_net._cluster.homes.encoding import view_to_proto
 from orbit_net._cluster.homes.store import RecordStore
@@ -510,7 +510,7 @@ async def test_node_does_not_start_from_an_unfinished_restore(tmp_path):
 
 def test_2pc_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypatch):
     with monkeypatch.context() as patch, closing(RecordStore(tmp_path)) as store:
-        patch.setattr("orbit_net._cluster.homes.store._FORMAT", 2)
+        patch.setattr("orbit_net._cluster.home_record._FORMAT", 2)
         assert store.load() == Record(fresh=True)
     with closing(RecordStore(tmp_path)) as store, pytest.raises(StorageError, match="newer format"):
         store.load()
