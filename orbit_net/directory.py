@@ -1,6 +1,8 @@
 """Actor directories, static or in etcd: they track the nodes and which node owns each actor."""
 
-from orbit_net._cluster.directory.etcd import EtcdClient, EtcdNodeResolver, EtcdSettings
+from orbit_net._cluster.directory.etcd.client import EtcdClient
+from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver
+from orbit_net._cluster.directory.etcd.settings import EtcdSettings
 from orbit_net._cluster.directory.incarnation import ActorClaim, Incarnation
 from orbit_net._cluster.directory.placement import Placement, by_tags, choose
 from orbit_net._cluster.directory.resolver import Directory, LeasedDirectory, NodeChange, NodeResolver

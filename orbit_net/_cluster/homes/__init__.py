@@ -9,7 +9,3 @@ the real state.
 The shards are founded when a node first registers a participant. Until then a cluster has none: what its nodes report
 is only a proposal from ``[peers]``, which no procedure may wait for, move or restore.
 """
-
-from orbit_net._cluster.homes.directory import HomeDirectory
-
-__all__ = ["HomeDirectory"]

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin
 
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is_typed
-from orbit_net._cluster.actors.durable.classes import is_message
+from orbit_net._cluster.actors.durable.classes import hints_of, is_message
 from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
 from orbit_net._cluster.actors.durable.rebuilt import marking_rebuilt
 from orbit_net._cluster.actors.durable.samples import leaves_of
 from orbit_net._cluster.actors.durable.state import StateCodec
 from orbit_net._cluster.actors.durable.tags import inlined
 from orbit_net._cluster.actors.durable.unions import FOR_OLD_PROXY
-from orbit_net._cluster.actors.durable.values import Converters, hints_of
+from orbit_net._cluster.actors.durable.values import Converters
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -46,7 +46,6 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
-__all__ = ["Converters", "hints_of"]
 
 _COLLECTIONS: Final[Mapping[Any, type]] = {
     list: list,

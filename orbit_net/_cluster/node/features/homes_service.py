@@ -40,8 +40,8 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 
-    from orbit_net._cluster.homes import HomeDirectory
     from orbit_net._cluster.homes.core import View
+    from orbit_net._cluster.homes.directory import HomeDirectory
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.state.store import Record

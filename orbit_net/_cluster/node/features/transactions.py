@@ -10,7 +10,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.lifecycle import close_in_turn
-from orbit_net._cluster.homes import HomeDirectory
+from orbit_net._cluster.homes.directory import HomeDirectory
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.node.features.homes_service import HomesService
 from orbit_net._cluster.transactions import disk

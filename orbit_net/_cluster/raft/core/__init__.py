@@ -8,10 +8,3 @@ Four modules add to them:
 - ``bootstrap`` keeps nodes that have lost their disks from founding a second cluster.
 - ``rejected_messages`` drops messages that no correct node can have sent.
 """
-
-from orbit_net._cluster.feature_settings import CoreConfig
-from orbit_net._cluster.raft.core.membership import Membership
-from orbit_net._cluster.raft.core.messages import CoreStatus, Ready, Role
-from orbit_net._cluster.raft.core.raft import RaftCore
-
-__all__ = ["CoreConfig", "CoreStatus", "Membership", "RaftCore", "Ready", "Role"]
