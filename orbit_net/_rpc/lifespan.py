@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.validation import invalid_argument
 
 if TYPE_CHECKING:

@@ -10,7 +10,8 @@ import anyio
 import anyio.lowlevel
 import h11
 
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.server.acceptor import Acceptor
 from orbit_net._rpc.transport.loss import LOST

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import anyio
 
-from orbit_net._base.aio.lifecycle import close_in_turn, opening
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net.client import Channel
 from orbit_net.server import Server

@@ -23,7 +23,7 @@ from orbit_net import testing
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 
-    from orbit_net._base.aio.tasks import Openable
+    from orbit_net._base.aio.lifecycle import Openable
     from orbit_net.client import Channel
 
     Opener = Callable[[Openable], Awaitable[Any]]

@@ -12,7 +12,8 @@ from copy import deepcopy
 import anyio
 
 from orbit_net._base.aio.alarm import Alarm
-from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net.proto.etcdserverpb import (
     LeaseGrantResponse,
     LeaseKeepAliveResponse,

@@ -20,15 +20,6 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.backend import Block, EventLoop
     from orbit_net._base.aio.lifecycle import RootResource
 
-__all__ = [
-    "Openable",
-    "Signal",
-    "TaskOwner",
-    "Tasks",
-    "entered_twice",
-    "start_shared",
-]
-
 
 class Tasks(Protocol):
     """Something that starts tasks and ends them when it closes."""

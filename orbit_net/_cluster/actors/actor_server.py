@@ -13,7 +13,8 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.closing import Caller, run_close, working_task
-from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Self
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.public import set_module

@@ -8,8 +8,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
 from orbit_net._base.aio.closing import run_close
-from orbit_net._base.aio.lifecycle import opening
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable, opening
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of

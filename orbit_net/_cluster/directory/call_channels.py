@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Self
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable, TaskOwner, start_shared
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import TaskOwner, start_shared
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.channel_factory import ChannelFactory

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument

@@ -13,8 +13,8 @@ import anyio
 from anyio import to_thread
 
 from orbit_net._base.aio.closing import run_close, wait_for_close
-from orbit_net._base.aio.lifecycle import close_in_turn, opening
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance

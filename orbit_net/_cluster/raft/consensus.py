@@ -12,7 +12,8 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.closing import run_close
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance

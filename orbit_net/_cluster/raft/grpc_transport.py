@@ -12,7 +12,8 @@ import anyio
 from anyio import TASK_STATUS_IGNORED
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._base.aio.tasks import Openable, start_shared
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.lifecycle import close_in_turn
-from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn
+from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._cluster.state.backend import PAGE, Locked, Rejected, Unconfirmed
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_WRITES, CommitFailed, CommitUnknown, is_actor
 from orbit_net.errors import StorageError

@@ -14,7 +14,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.deprecation import renamed_keywords
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter

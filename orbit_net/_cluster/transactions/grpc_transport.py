@@ -10,8 +10,8 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.gather import for_all, gather
-from orbit_net._base.aio.lifecycle import opening
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable, opening
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of

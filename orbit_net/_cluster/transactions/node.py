@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from anyio import to_thread
 
-from orbit_net._base.aio.lifecycle import close_in_turn, opening
-from orbit_net._base.aio.tasks import Openable, entered_twice
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn, entered_twice, opening
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
 from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed

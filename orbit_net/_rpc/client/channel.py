@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable, TaskOwner, entered_twice
+from orbit_net._base.aio.lifecycle import Openable, entered_twice
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, capable, instance, invalid_argument, remaining, timeout_of

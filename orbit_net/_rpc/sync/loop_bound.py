@@ -6,7 +6,7 @@ import socket
 from contextvars import Context
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._rpc.sync.loop_thread import LoopThread, current_loop, running
 from orbit_net._rpc.sync.loops import MAIN, loop_thread, numbered
 from orbit_net._rpc.sync.threads import is_starting

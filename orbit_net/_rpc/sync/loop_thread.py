@@ -28,7 +28,7 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
-    from orbit_net._base.aio.tasks import Openable
+    from orbit_net._base.aio.lifecycle import Openable
 
 
 Result = TypeVar("Result")

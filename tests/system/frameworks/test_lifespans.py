@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError
 from orbit_net.frameworks import cleanup_ctx, lifespan, with_lifespan

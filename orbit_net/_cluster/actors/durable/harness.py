@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
 from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.node import ActorNode

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Self
 
 import anyio
 
-from orbit_net._base.aio.lifecycle import opening
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable, opening
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._cluster.directory.etcd.client import EtcdClient, end_of, first_pair, revision_of
 from orbit_net._cluster.directory.etcd.invalid_values import InvalidValueLog

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Self
 
 import anyio
 
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.credentials import Credentials, credentials_of
 from orbit_net.errors import ConfigurationError

@@ -10,7 +10,8 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
