@@ -58,6 +58,7 @@ class TaskOwner(Openable):
         "_kind",
         "_new_scope",
         "_opened",
+        "_parent",
         "_root",
         "_running",
         "_spawn",
@@ -72,6 +73,7 @@ class TaskOwner(Openable):
         self._backend: EventLoop | None = None
         self._root: RootResource | None = None
         self._block: Block | None = None
+        self._parent: TaskOwner | None = None
         self._opened = self._running = self._stopping = self._cancelled_by_loop = False
         self._escaped: BaseException | None = None
         self._tasks: dict[anyio.CancelScope, object] = {}
@@ -111,6 +113,7 @@ class TaskOwner(Openable):
             return
         if home.has_ended():
             self._running, self._block, self._background_close, self._spawn = False, None, None, _closed
+            self._parent = None
             self._tasks.clear()
         elif home.is_elsewhere() and (self._running or self._tasks):
             raise opened_elsewhere(self._kind)
@@ -254,9 +257,15 @@ class TaskOwner(Openable):
         """If the caller is outside the owner's running event loop, schedule ``function()`` there and return True."""
         return self._backend is not None and self._backend.hand_over(function)
 
+    def attach_to(self, parent: TaskOwner) -> None:
+        """Pass fatal errors to ``parent`` until closing starts. For a part that opened outside its ``async with``."""
+        self._parent, self._block, self._root = parent, None, parent._root
+
     def interrupt(self, error: BaseException) -> None:
         """Cancel the user's block and make it raise ``error``. Only the first error counts. Does not block."""
-        if self._escaped is None:
+        if self._parent is not None:  # only one owner may raise it: closing would chain the exception to itself
+            self._parent.interrupt(error)
+        elif self._escaped is None:
             self._escaped = error
             if self._block is not None:
                 self._block.interrupt()
@@ -304,13 +313,14 @@ class TaskOwner(Openable):
                     raise escaped
 
     async def _leave_block(self) -> None:
+        self._parent = None
         if self._block is not None and await self._block.leave():
             self._block = None
 
     def close_soon(self, finish: Callable[[], Awaitable[object]]) -> None:
         """Run :meth:`close` in the background, unless the user's block will do so on exit. Does not block."""
         self.check_home()
-        if self._running and self._block is None:
+        if self._running and self._block is None and self._parent is None:
             self._running = False
             scope = self._background_close = self._new_scope()
             self._finishing = self._spawn(self._close_in_background, scope, finish)

@@ -64,7 +64,7 @@ class CoreDriver(Generic[Record]):
         self._core = core
         self._journal: Journal[Record] = Journal(log, self._fail)
         self._alarm = Alarm(core.due, self._tick)
-        self._tasks = TaskOwner(kind)
+        self.tasks = TaskOwner(kind)
         self._send = send
         self._publish = publish
         self._failed = failed
@@ -76,15 +76,15 @@ class CoreDriver(Generic[Record]):
 
     async def open(self) -> Any:
         """Load the log, start the tasks and return the log's contents. On :class:`StorageError` nothing stays open."""
-        await self._tasks.open()
+        await self.tasks.open()
         try:
             stored = await self._journal.load()
         except BaseException:
             await self.close()
             raise
-        self._tasks.start_soon(self._journal.run)
-        self._tasks.start_soon(self._journal.shorten)
-        self._tasks.start_soon(self._alarm.run)
+        self.tasks.start_soon(self._journal.run)
+        self.tasks.start_soon(self._journal.shorten)
+        self.tasks.start_soon(self._alarm.run)
         self._open = True
         return stored
 
@@ -93,7 +93,7 @@ class CoreDriver(Generic[Record]):
         self.stop()
         self._cancel()
         try:
-            await self._tasks.close()
+            await self.tasks.close()
         finally:
             await self._journal.close()
 
@@ -196,9 +196,9 @@ class CoreDriver(Generic[Record]):
         ``keys`` are in flight until just before ``take`` runs, so that it can resend the same message. A log error
         cancels the task.
         """
-        if self._tasks.running:
+        if self.tasks.running:
             self._in_flight.update(keys)
-            self._tasks.start_soon(self._ask, keys, ask, take)
+            self.tasks.start_soon(self._ask, keys, ask, take)
 
     def post(
         self,
@@ -210,7 +210,7 @@ class CoreDriver(Generic[Record]):
 
         That callback gets the response, or None after cancellation. Returns False if ``post`` declines with None.
         """
-        if not self._tasks.running:
+        if not self.tasks.running:
             return True
 
         def answered(answer: Answer | None) -> None:

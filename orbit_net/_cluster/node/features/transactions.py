@@ -93,8 +93,8 @@ class TransactionFeature(Feature):
             opening.close()
             raise RuntimeError("internal error: TransactionNode.open() tried to wait, but must complete synchronously")
         drivers = node.participants._driver, node.coordinator._driver  # noqa: SLF001 - not public
-        for owner in (node.sender.pool._owner, node.sender._tasks, *(each._tasks for each in drivers)):  # noqa: SLF001
-            owner._block, owner._root = _Relay(owner, parent), parent._root  # noqa: SLF001 - not public
+        for owner in (node.sender.pool._owner, node.sender._tasks, *(each.tasks for each in drivers)):  # noqa: SLF001
+            owner.attach_to(parent)
 
     def start(self, tasks: TaskOwner) -> None:
         """Exchange the homes with the other nodes, and finish interrupted moves."""
@@ -204,20 +204,3 @@ class DiskVoteLog(disk.DiskVoteLog):
             return super().load()
         self.blocking = True
         return self._votes.load()
-
-
-class _Relay:
-    """The block of tasks that opened outside the node's ``async with``: it passes their fatal error to ``parent``."""
-
-    def __init__(self, owner: TaskOwner, parent: TaskOwner) -> None:
-        self._owner = owner
-        self._parent = parent
-
-    def interrupt(self) -> None:
-        # Only one owner may raise it: closing would chain the exception to itself.
-        error, self._owner._escaped = self._owner._escaped, None  # noqa: SLF001 - not public
-        assert error is not None
-        self._parent.interrupt(error)
-
-    async def leave(self) -> bool:
-        return True
