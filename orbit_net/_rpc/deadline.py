@@ -32,21 +32,16 @@ def detached() -> Iterator[None]:
         inherited_deadline.reset(token)
 
 
-def in_steps(
-    work: Coroutine[Any, Any, None],
-    begin: Callable[[], object],
-    end: Callable[[], object],
-    run: Callable[[Any, Any], Any] = operator.call,
-) -> Steps:
-    """Await ``work``, calling ``begin()`` before and ``end()`` after each step (from one suspension to the next).
-
-    ``run(step, argument)`` executes a step, for example in another context.
-    """
-    return Steps(work, begin, end, run)
+def in_steps(work: Coroutine[Any, Any, None], begin: Callable[[], object], end: Callable[[], object]) -> Steps:
+    """Await ``work``, calling ``begin()`` before and ``end()`` after each step (from one suspension to the next)."""
+    return Steps(work, begin, end, operator.call)
 
 
 class Steps:
-    """The awaitable of :func:`in_steps`. It is not a generator, which would hide ``work`` from task stack dumps."""
+    """The awaitable of :func:`in_steps`. It is not a generator, which would hide ``work`` from task stack dumps.
+
+    ``run(step, argument)`` executes a step, for example in another context.
+    """
 
     __slots__ = ("_begin", "_end", "_run", "work")
 

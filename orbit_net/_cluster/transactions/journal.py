@@ -99,19 +99,13 @@ class Journal(Generic[Record]):
         elif self._written(partial(self._log.write, records)):
             follow()
 
-    async def written(self, step: Step[Record], follow: Callable[[], None] | None = None) -> None:
+    async def written(self, step: Step[Record]) -> None:
         """Submit a step and wait until it is durable. Raises :class:`StorageError` if the log fails or is closed.
 
         The records are written even if the caller is cancelled.
         """
         done = anyio.Event()
-
-        def written() -> None:
-            if follow is not None:
-                follow()
-            done.set()
-
-        self.submit(step, written)
+        self.submit(step, done.set)
         # Already durable, but every wait must still be a checkpoint.
         if done.is_set():
             await anyio.lowlevel.checkpoint()
