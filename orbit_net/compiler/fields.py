@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from .namespace import Namespace
     from .symbols import Symbols
 
-__all__ = ["WRAPPERS", "FieldWriter"]
+__all__ = ["SCALARS", "WRAPPERS", "FieldWriter"]
 
-_SCALARS: Final[dict[Type | None, str]] = {
+SCALARS: Final[dict[Type | None, str]] = {
     **dict.fromkeys(INTEGER_RANGES, "int"),
     Type.DOUBLE: "float",
     Type.FLOAT: "float",
@@ -32,7 +32,7 @@ _TYPE_NAMES: Final[dict[Type | None, str]] = {
     kind: '"message"' if kind is Type.GROUP else f'"{kind.name.lower()}"' for kind in Type
 }
 WRAPPERS: Final = {
-    f"google.protobuf.{name}Value": _SCALARS[Type[name.upper()]]
+    f"google.protobuf.{name}Value": SCALARS[Type[name.upper()]]
     for name in ("Bool", "Int32", "Int64", "UInt32", "UInt64", "Float", "Double", "String", "Bytes")
 }
 """The builtin type that a field has in place of each wrapper message."""
@@ -107,7 +107,7 @@ class FieldWriter:
     def _default(self, field: Field, text: bytes) -> str:
         if isinstance(field.target, Enum):
             return str(next(value.number for value in field.target.values if value.name == text.decode()))
-        match _SCALARS[field.type]:
+        match SCALARS[field.type]:
             case "str":
                 return literal(text.decode("utf-8", "surrogateescape"))
             case "bytes":
@@ -123,7 +123,7 @@ class FieldWriter:
     def _type(self, field: Field) -> str:
         """Return the Python type of one value."""
         if field.target is None:
-            return self._builtin(_SCALARS[field.type])
+            return self._builtin(SCALARS[field.type])
         name = field.target.full_name
         if name in WRAPPERS:
             return self._builtin(WRAPPERS[name])

@@ -14,7 +14,7 @@ import anyio
 from orbit_net._base.extras import install_command
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.option import add_options, options_in
+from orbit_net._tools.cli.option import add_options, options_in, output_folder
 
 if TYPE_CHECKING:
     from argparse import _SubParsersAction
@@ -61,7 +61,7 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
         help="where imports of .proto files are looked up; may be repeated (default: the folders among PROTO, and for "
         "single files the current one)",
     )
-    parser.add_argument("--out", type=_folder, required=True, metavar="DIR", help="where the Python files go")
+    parser.add_argument("--out", type=output_folder, required=True, metavar="DIR", help="where the Python files go")
     parser.add_argument(
         "--style",
         choices=("native", "grpcio"),
@@ -114,12 +114,6 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
     )
     add_options(parser, ConnectionOptions)
     parser.set_defaults(run=run, usage_error=parser.error)
-
-
-def _folder(given: str) -> Path:
-    if not given:  # it would mean the working directory, and is usually an unset variable
-        raise argparse.ArgumentTypeError("the output directory must not be an empty string")
-    return Path(given)
 
 
 def run(options: argparse.Namespace) -> int:

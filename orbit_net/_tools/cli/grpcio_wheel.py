@@ -8,12 +8,12 @@ import hashlib
 import io
 import re
 import zipfile
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.application import COMMANDS
 from orbit_net._tools.cli.failure import CommandError
+from orbit_net._tools.cli.option import output_folder
 from orbit_net.grpcio._grpcio_metadata import __version__ as _default_version
 from orbit_net.grpcio._install import STAND_IN_MARK
 
@@ -62,7 +62,7 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
         epilog=_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--out", type=_folder, required=True, metavar="DIR", help="the folder for the wheel")
+    parser.add_argument("--out", type=output_folder, required=True, metavar="DIR", help="the folder for the wheel")
     parser.add_argument(
         "--version",
         type=_version,
@@ -71,12 +71,6 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
         help="the package's version and grpc.__version__, for a pin or an upper bound (default: %(default)s)",
     )
     parser.set_defaults(run=run)
-
-
-def _folder(given: str) -> Path:
-    if not given:
-        raise argparse.ArgumentTypeError("the output directory must not be an empty string")
-    return Path(given)
 
 
 def _version(given: str) -> str:

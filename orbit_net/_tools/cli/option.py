@@ -5,13 +5,13 @@ The commands that containers run as probes use argparse, because typer is slow t
 
 from __future__ import annotations
 
+import argparse
 from dataclasses import field, fields
 from inspect import signature
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import Sequence
 
 
@@ -55,3 +55,10 @@ def add_options(parser: argparse.ArgumentParser, kind: type[Any]) -> None:
 def options_in(given: argparse.Namespace, kind: type[Kind]) -> Kind:
     """Build the dataclass from argparse's result."""
     return kind(**{one.name: getattr(given, one.name) for one in fields(kind)})  # type: ignore[arg-type]
+
+
+def output_folder(given: str) -> Path:
+    """Convert the argument that names an output directory."""
+    if not given:  # it would mean the working directory, and is usually an unset variable
+        raise argparse.ArgumentTypeError("the output directory must not be an empty string")
+    return Path(given)

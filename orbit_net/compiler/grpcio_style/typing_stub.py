@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.compiler.comments import docstring, main_comment
-from orbit_net.compiler.frontend.tree import INTEGER_RANGES, Enum, Label, Message, Type
+from orbit_net.compiler.fields import SCALARS
+from orbit_net.compiler.frontend.tree import Enum, Label, Message
 from orbit_net.compiler.symbols import local_name
 
 from .names import alias, header, import_lines, is_importable, module_name
@@ -27,14 +28,6 @@ _IMPORTS: Final = (
     "from google.protobuf.internal import containers as _containers",
     "from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper",
 )
-_SCALARS: Final[dict[Type | None, str]] = {
-    **dict.fromkeys(INTEGER_RANGES, "int"),
-    Type.DOUBLE: "float",
-    Type.FLOAT: "float",
-    Type.BOOL: "bool",
-    Type.STRING: "str",
-    Type.BYTES: "bytes",
-}
 _CONVERTED: Final = {"google.protobuf.Timestamp": "datetime", "google.protobuf.Duration": "timedelta"}
 _ANY: Final = "_typing.Any"
 
@@ -111,7 +104,7 @@ class _Writer:
         return f"_abc.Iterable[{accepted}]" if field.label is Label.REPEATED else accepted
 
     def _value(self, field: Field) -> str:
-        return self._reference(field.target) if field.target else f"_builtins.{_SCALARS[field.type]}"
+        return self._reference(field.target) if field.target else f"_builtins.{SCALARS[field.type]}"
 
     def _reference(self, node: Node) -> str:
         name, proto = local_name(node), node.file.name

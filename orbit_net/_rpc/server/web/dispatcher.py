@@ -14,7 +14,7 @@ from orbit_net._rpc.codec.codec import default_codec, has_default_limit
 from orbit_net._rpc.codec.json_codec import WebJsonCodec, dump_json, has_json
 from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY
 from orbit_net._rpc.http2.metadata import check_binary
-from orbit_net._rpc.http2.non_grpc_body import is_grpc
+from orbit_net._rpc.http2.non_grpc_body import is_grpc, media_type
 from orbit_net._rpc.server.call import ServerStream, reject
 from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found, parse_count
 from orbit_net._rpc.server.web.bindings import matches
@@ -166,7 +166,7 @@ class Dispatcher:
             return True
         content_type = block.get(b"content-type")
         return not is_grpc(content_type) or (
-            self.json is not None and _media_type(content_type) == b"application/grpc+json"
+            self.json is not None and media_type(content_type) == b"application/grpc+json"
         )
 
     def dispatch_stream(self, stream: Stream) -> Call | None:
@@ -367,7 +367,7 @@ class Dispatcher:
                 raise HttpError(405, Status.UNKNOWN, "use GET or POST", (b"allow", b"GET, HEAD, POST"))
             raise _only_post()
         content_type = request.get(b"content-type") or b""
-        form = self._formats.get(content_type) or self._formats.get(_media_type(content_type))
+        form = self._formats.get(content_type) or self._formats.get(media_type(content_type))
         if form is None:
             shown = content_type[:64].decode("latin-1")
             text = f"the content-type {shown!r} is not supported; accept-post lists those that are (curl has --json)"
@@ -489,8 +489,8 @@ def _unacceptable(binding: Binding, exchange: Exchange) -> HttpError | None:
     if request.method == b"PUT" and request.get(b"content-range"):  # RFC 9110 §14.5
         return HttpError(400, Status.INVALID_ARGUMENT, "this route takes no partial PUT (content-range)")
     # A page can send a POST without a preflight if it has a form's content type, or none.
-    if media_type := _media_type(content_type):
-        acceptable = media_type in (_JSON, b"application/merge-patch+json") or not (is_post or binding.has_body)
+    if given_type := media_type(content_type):
+        acceptable = given_type in (_JSON, b"application/merge-patch+json") or not (is_post or binding.has_body)
     else:
         acceptable = not (is_post and may_be_forged(exchange))
     text = "this route needs the content-type application/json (curl has --json)"
@@ -500,10 +500,6 @@ def _unacceptable(binding: Binding, exchange: Exchange) -> HttpError | None:
 def _unrouted(form: Format) -> Format:
     """Return the format for ``hide_methods``: the interceptors see a call, and then it fails as an unknown method."""
     return replace(form, context=replace(form.context, router=None))
-
-
-def _media_type(content_type: bytes | None) -> bytes:
-    return (content_type or b"").partition(b";")[0].strip(b" \t").lower()
 
 
 def _query(request: Request) -> dict[str, str]:

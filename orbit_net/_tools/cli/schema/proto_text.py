@@ -13,6 +13,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto as Field  # type
 from google.protobuf.text_encoding import CEscape  # type: ignore[import-untyped]
 
 from orbit_net._base.log.escape import printable
+from orbit_net._rpc.codec.fields import camel_case
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -195,7 +196,7 @@ def field_options(proto: Any) -> str:
     options = list(_options(proto.options))
     if getattr(proto, "default_value", ""):
         options.insert(0, ("default", _default(proto)))
-    if getattr(proto, "json_name", "") and proto.json_name != _json_name(proto.name):
+    if getattr(proto, "json_name", "") and proto.json_name != camel_case(proto.name):
         options.append(("json_name", f'"{proto.json_name}"'))
     return f" [{', '.join(f'{name} = {value}' for name, value in options)}]" if options else ""
 
@@ -229,9 +230,3 @@ def _default(field: Any) -> str:
 
 def _quoted(value: str | bytes) -> str:
     return f'"{CEscape(value, as_utf8=isinstance(value, str))}"'
-
-
-def _json_name(name: str) -> str:
-    """Return a field's default JSON name, by protoc's rule."""
-    first, *others = name.split("_")
-    return first + "".join(part[:1].upper() + part[1:] for part in others)
