@@ -66,7 +66,7 @@ class LoopThread:
         self._waker: socket.socket | None = None
         self._owner: dict[None, int] = {}
         self._tasks: set[object] = set()
-        self._waits_for: LoopThread | None = None
+        self.awaited_loop: LoopThread | None = None
         """The loop that code in this thread has called since this loop last had control."""
         self._alive = self.threads.new_lock()
         self._alive.acquire()
@@ -82,22 +82,22 @@ class LoopThread:
         for _ in range(len(running) + 1):
             if loop is None or loop is other:
                 break
-            loop = loop._waits_for  # noqa: SLF001 - it is one of these
+            loop = loop.awaited_loop
         return loop is other
 
     def try_to_wait_for(self, other: LoopThread) -> bool:
         """In this loop's thread: record that it will wait for ``other``. Return False if that could deadlock."""
         if self.threads.is_green:
             return False  # the other greenlets would run with this loop as their running one
-        previous = self._waits_for
+        previous = self.awaited_loop
         if previous is other:
             return True
-        self._waits_for = other  # before the check, so that of two loops that call each other one notices
+        self.awaited_loop = other  # before the check, so that of two loops that call each other one notices
         if other.is_blocked_by(self):
-            self._waits_for = previous
+            self.awaited_loop = previous
             return False
         with suppress(ConfigurationError):
-            self.call_soon(setattr, self, "_waits_for", None)
+            self.call_soon(setattr, self, "awaited_loop", None)
         return True
 
     # --- called by other threads ---

@@ -90,7 +90,7 @@ class MethodTable:
     the same object, which calls read directly. ``config`` is the service config in effect.
     """
 
-    __slots__ = ("_content_type", "_scheme", "_settings", "_user_agent", "authority", "config", "known")
+    __slots__ = ("_scheme", "_settings", "_user_agent", "authority", "config", "content_type", "known")
 
     def __init__(
         self, config: ServiceConfig, settings: ChannelSettings, *, scheme: bytes, authority: bytes, content_type: bytes
@@ -100,7 +100,7 @@ class MethodTable:
         self._settings = settings
         self._scheme = scheme
         self.authority = authority
-        self._content_type = content_type
+        self.content_type = content_type
         self._user_agent = (settings.user_agent or USER_AGENT).encode()
 
     def find(
@@ -143,7 +143,7 @@ class MethodTable:
                 (b":path", path.encode()),
                 (b":authority", self.authority),
                 (b"te", b"trailers"),
-                (b"content-type", self._content_type),
+                (b"content-type", self.content_type),
                 *([] if compression is None else [(b"grpc-encoding", compression.encode())]),
                 (b"grpc-accept-encoding", accept_header(self._settings.accept_compression)),
                 (b"user-agent", self._user_agent),
@@ -158,7 +158,7 @@ class MethodTable:
     def bare(self, content_type: bytes) -> MethodTable:
         """Return an empty table for the same channel, with another content type and no service config."""
         table = copy(self)
-        table.config, table.known, table._content_type = ServiceConfig(), {}, content_type  # noqa: SLF001 - same class
+        table.config, table.known, table.content_type = ServiceConfig(), {}, content_type
         return table
 
     def __repr__(self) -> str:

@@ -187,7 +187,7 @@ class WebMethodTable(MethodTable):
         # Virtual hosts and signatures expect no default port.
         host = self.authority.removesuffix(b":443" if self._scheme == b"https" else b":80")
         origin = b"" if proxy is None else b"http://" + host
-        codec = self._content_type.partition(b"+")[2] or b"proto"
+        codec = self.content_type.partition(b"+")[2] or b"proto"
         fields = [
             (b":method", b"POST"),
             (b":scheme", self._scheme),
