@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 from anyio import to_thread
@@ -32,9 +32,10 @@ from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.store_host import StoreHost
     from orbit_net._cluster.state.batching import BatchedStore
     from orbit_net._cluster.state.store import Due, Record, Write
     from orbit_net.model import NodeId
@@ -60,22 +61,6 @@ _ONE_ROLLBACK: Final = 10.0
 """Seconds in which further lost saves count as the same rollback."""
 _SHOWN: Final = 3_600.0
 """Seconds for which status reports show a rollback."""
-
-
-class GuardHost(Protocol):
-    """The part of a node that the guard uses. It is built from the node's parts, which include the guard."""
-
-    async def peer_stores(self) -> Mapping[str, StoreClaim | None]:
-        """Return the stores of the peers that respond."""
-
-    async def reload_actors(self) -> None:
-        """Discard the cached state of durable actors."""
-
-    async def checked(self, *, withdraw: bool) -> None:
-        """Act on a check. ``withdraw`` is whether this node rejects its store while another node serves."""
-
-    async def watch_outages(self, guard: StoreGuard) -> None:
-        """Leave durable actors to the peers while only they can reach the store, until cancelled."""
 
 
 class StoreGuard:
@@ -232,7 +217,7 @@ class StoreGuard:
         with suppress(StorageError):
             await self._wait_valid(StorageError)
 
-    async def run(self, host: GuardHost) -> None:
+    async def run(self, host: StoreHost) -> None:
         """Check the store from its first use until cancelled."""
         while not self.is_active:
             await self._wake.wait()
@@ -245,7 +230,7 @@ class StoreGuard:
                     while self._wanted <= self._finished:
                         await self._wake.wait()
 
-    async def _run_slow_checks(self, host: GuardHost) -> None:
+    async def _run_slow_checks(self, host: StoreHost) -> None:
         """Poll the peers, and test a write after a failed save or load. Requests do not wait for either."""
         polled = self._clock()
         while True:
@@ -258,7 +243,7 @@ class StoreGuard:
 
     # --- one check -------------------------------------------------------------------------------
 
-    async def _check(self, host: GuardHost) -> None:
+    async def _check(self, host: StoreHost) -> None:
         self._started += 1
         lost, started = None, self._clock()
         try:
@@ -281,7 +266,7 @@ class StoreGuard:
             await self._poll_peers(host)
         await host.checked(withdraw=not self._is_serving and any(one.is_serving for one in self._peers.values()))
 
-    async def _verify(self, host: GuardHost) -> str | None:
+    async def _verify(self, host: StoreHost) -> str | None:
         """Return the evidence of a rollback, if any. Raises :class:`WrongStore`, and the errors of the store."""
         recorded, lost = self._recorded, None  # before the read, since a test write may raise the generation
         found = await self._identify(host)
@@ -307,7 +292,7 @@ class StoreGuard:
         await self._write()
         return lost
 
-    async def _identify(self, host: GuardHost) -> Identity:
+    async def _identify(self, host: StoreHost) -> Identity:
         """Return the store's identity if the node may use the store. A new cluster's store is given one."""
         try:
             await self._check_file()
@@ -353,7 +338,7 @@ class StoreGuard:
             raise WrongStore(f"{self._file} was replaced while the node was running: restart the node")
         self._inode = inode
 
-    async def _poll_peers(self, host: GuardHost) -> None:
+    async def _poll_peers(self, host: StoreHost) -> None:
         """Update the peers' claims. A rejecting node keeps those of serving peers, in case they go down."""
         kept = {name: one for name, one in self._peers.items() if one.is_serving and not self._is_serving}
         claims = {**kept, **await host.peer_stores()}
@@ -378,7 +363,7 @@ class StoreGuard:
         self._verified = [] if lost else latest
         return min(lost, default=None)
 
-    async def _reload(self, host: GuardHost) -> None:
+    async def _reload(self, host: StoreHost) -> None:
         self._valid_until = -inf
         self._reloads += 1
         await host.reload_actors()

@@ -38,7 +38,7 @@ _INTERVAL: Final = 1.0
 
 
 class StoreHost:
-    """A :class:`~orbit_net._cluster.node.store_guard.GuardHost`."""
+    """The part of a node that the store guard uses. It is built from the node's parts, which include the guard."""
 
     def __init__(self, parts: NodeParts, readiness: Readiness) -> None:
         self._parts = parts

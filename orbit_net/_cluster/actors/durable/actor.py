@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar as DefaultedTypeVar
 
     from orbit_net._base.validation import Timeout
-    from orbit_net._cluster.actors.durable.turn_context import Owner
+    from orbit_net._cluster.actors.durable.runner import DurableRunner
     from orbit_net.model import AddressableReference, Key
 
     State = DefaultedTypeVar("State", default=None)
@@ -74,7 +74,7 @@ class Actor(Generic[State]):
     strict_upgrades: ClassVar[bool] = False
     """Whether a record of an earlier version fails unless :meth:`upgrade_state` has a step for it."""
 
-    _orbit_owner: Owner | None = None
+    _orbit_owner: DurableRunner | None = None
 
     def __init__(self, reference: AddressableReference | None = None) -> None:
         """A subclass's constructor takes the actor's reference or nothing, and need not call this one."""
@@ -177,7 +177,7 @@ class Actor(Generic[State]):
         turn.effects.append(lambda: turn.owner.timers.cancel(name))
 
 
-def _owner(actor: Actor[Any]) -> Owner:
+def _owner(actor: Actor[Any]) -> DurableRunner:
     # During the constructor, the instance is not yet attached to its activation.
     return actor._orbit_owner or _turn(actor).owner  # noqa: SLF001 - this module's class
 

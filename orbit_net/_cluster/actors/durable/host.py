@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from secrets import token_urlsafe
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import anyio
 
@@ -19,7 +19,6 @@ from orbit_net._cluster.actors.durable.poller import ReminderPoller
 from orbit_net._cluster.actors.durable.schema_guard import Incompatible, SchemaGuard, cause_of
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
 from orbit_net._cluster.actors.failure import refusal
-from orbit_net._cluster.actors.reference import Sender
 from orbit_net._cluster.model.message import RELEASE, DurableInvocation
 from orbit_net._cluster.state.ids import reference_of
 from orbit_net.errors import ConfigurationError, OrbitError
@@ -28,17 +27,14 @@ from orbit_net.model import Failure, InvocationFailure
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from random import Random
-    from uuid import UUID
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._base.validation import Timeout
-    from orbit_net._cluster.actors.actor_server import ActorServer
     from orbit_net._cluster.actors.durable.transaction import Transaction
+    from orbit_net._cluster.actors.node import ActorNode
     from orbit_net._cluster.actors.reply_to import ReplyTo
-    from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.state.store import StateStore
     from orbit_net._rpc.transport.timers import Timers
-    from orbit_net.model import AddressableReference, Invocation, Key, NodeStatus
+    from orbit_net.model import AddressableReference, Invocation
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -50,28 +46,6 @@ _START_TIMEOUT: Final = 3.0
 Other = TypeVar("Other")
 
 
-class HostNode(Sender, Protocol):
-    """The part of :class:`ActorNode` that durable actors use."""
-
-    actors: ActorServer
-    settings: LinkSettings
-    store: StateStore | None
-
-    @property
-    def status(self) -> NodeStatus:
-        """The node's status."""
-
-    def actor(
-        self,
-        actor_class: type[Other],
-        key: Key | str | int | UUID | None = None,
-        *,
-        timeout: Timeout = None,
-        idempotency_key: str | None = None,
-    ) -> Other:
-        """Return a typed proxy."""
-
-
 class _Callback(NamedTuple):
     expire: Callable[[], None]
 
@@ -81,7 +55,7 @@ class Host:
 
     def __init__(
         self,
-        node: HostNode,
+        node: ActorNode,
         tasks: TaskOwner,
         timers: Timers,
         random: Random,

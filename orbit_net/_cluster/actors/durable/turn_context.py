@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from hashlib import blake2b
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.chain import WaitChain
@@ -26,29 +26,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from orbit_net._cluster.actors.chain import WaitingTurn
-    from orbit_net._cluster.actors.durable.definition import ActorDefinition, MethodDefinition
-    from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.durable.timers import ActorTimers
+    from orbit_net._cluster.actors.durable.definition import MethodDefinition
+    from orbit_net._cluster.actors.durable.runner import DurableRunner
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference
 
 _MAX_MILLISECONDS: Final = 1 << 60
-
-
-class Owner(Protocol):
-    """The activation that an instance of ``Actor`` and its turns belong to."""
-
-    reference: AddressableReference
-    host: Host
-    definition: ActorDefinition
-    timers: ActorTimers
-
-    def deactivate(self) -> None:
-        """End the activation after the running turn."""
-
-    def begin(self, context: TurnContext) -> Transaction:
-        """Make a turn join its caller's transaction, or start one."""
 
 
 class TurnContext(WaitChain):
@@ -72,7 +56,7 @@ class TurnContext(WaitChain):
 
     def __init__(
         self,
-        owner: Owner,
+        owner: DurableRunner,
         asked: Iterable[WaitingTurn],
         claim: ActorClaim | None,
         document: Document,
