@@ -82,7 +82,7 @@ class Tallies:
             if one.kind == "histogram":
                 self._histograms[one] = Cells(partial(_histogram, one), most)
             else:
-                self._numbers[one] = Cells(_tally, most)
+                self._numbers[one] = Cells(lambda _: Tally(), most)
 
     def add(self, instrument: Instrument, *labels: str, number: float = 1) -> None:
         """Count one more, or change a gauge by ``number``."""
@@ -111,10 +111,6 @@ class Tallies:
             yield instrument, [(labels, tally.number) for labels, tally in list(numbers.by_labels.items())]
         for instrument, histograms in self._histograms.items():
             yield instrument, list(histograms.by_labels.items())
-
-
-def _tally(_: Labels) -> Tally:
-    return Tally()
 
 
 def _histogram(instrument: Instrument, _: Labels) -> Histogram:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import operator
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -83,7 +84,7 @@ class WatchStream:
         self._stream.on_drain(self._changed.set)
         tasks: list[Callable[[], Awaitable[None]]] = [self._receive, self._send_responses, *guards]
         try:
-            await gather(_await, [(task,) for task in tasks])
+            await gather(operator.call, [(task,) for task in tasks])
         except _Ended:
             pass
         finally:
@@ -272,10 +273,6 @@ class WatchStream:
 
 class _Ended(Exception):
     """The client has ended the call."""
-
-
-async def _await(task: Callable[[], Awaitable[None]]) -> None:
-    await task()
 
 
 def _same(answer: WatchResponse) -> WatchResponse:

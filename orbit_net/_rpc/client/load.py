@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._rpc.codec.codec import Codec
 from orbit_net._rpc.http2.metadata import decode_binary
 from orbit_net.errors import CodecError
-from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport as LoadReport
+from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport
 
 if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderBlock
 
-__all__ = ["LoadReader", "LoadReport"]
 
 _HEADER: Final = b"endpoint-load-metrics-bin"
 _codec: Final = Codec()
@@ -25,9 +24,9 @@ class LoadReader:
 
     def __init__(self) -> None:
         self._last: bytes | None = None
-        self._report: LoadReport | None = None
+        self._report: OrcaLoadReport | None = None
 
-    def read(self, trailers: HeaderBlock) -> LoadReport | None:
+    def read(self, trailers: HeaderBlock) -> OrcaLoadReport | None:
         """Return the load report in ``trailers``; None if it is absent or malformed."""
         value = trailers.get(_HEADER)
         if value is None:
@@ -37,9 +36,9 @@ class LoadReader:
         return self._report
 
 
-def _decoded(value: bytes) -> LoadReport | None:
+def _decoded(value: bytes) -> OrcaLoadReport | None:
     try:
-        report: LoadReport = _codec.decode(decode_binary(value), LoadReport)
+        report: OrcaLoadReport = _codec.decode(decode_binary(value), OrcaLoadReport)
     except (CodecError, ValueError):
         return None
     return report

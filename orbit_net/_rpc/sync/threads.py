@@ -59,7 +59,8 @@ class Threads:
     """The kind of threads and locks that the process had when this was created. An event loop keeps to one kind."""
 
     def __init__(self) -> None:
-        self._green = _is_patched()
+        self.is_green = _is_patched()
+        """Whether the threads are greenlets."""
         self._start = _thread.start_new_thread
         self._frozen = False
         self._helpers: set[int] = set()
@@ -69,14 +70,9 @@ class Threads:
         self.get_ident: Callable[[], int] = threading.get_ident
 
     @property
-    def is_green(self) -> bool:
-        """Whether the threads are greenlets."""
-        return self._green
-
-    @property
     def native(self) -> bool:
         """Whether the process has only native threads, as it had when this was created."""
-        return not (self._green or _is_patched())
+        return not (self.is_green or _is_patched())
 
     def start(self, function: Callable[..., object], *args: Any) -> None:
         """Run ``function(*args)`` in a daemon thread. Raises :class:`RuntimeError` if none can be started."""
@@ -117,7 +113,7 @@ class Threads:
 
         Return False on timeout, or once ``unless()`` is true, which is checked a few times per second.
         """
-        polling = not self._green and _is_patched()
+        polling = not self.is_green and _is_patched()
         step, deadline = _POLL if polling else _WAIT_SLICE, time.monotonic() + timeout
         while (step := min(step, deadline - time.monotonic())) > 0 and not unless():
             if lock.acquire(blocking=False) if polling else lock.acquire(timeout=step):
@@ -134,7 +130,7 @@ class Threads:
             has_own_executor.set(True)
             await main()
 
-        if not self._green:
+        if not self.is_green:
             # Not the application's loop policy, which may give a loop that is shared or patched.
             factory = (
                 asyncio_module().ProactorEventLoop if sys.platform == "win32" else asyncio_module().SelectorEventLoop

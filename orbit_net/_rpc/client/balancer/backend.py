@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.outlier_detection import Record
     from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
     from orbit_net._rpc.client.dialer import Connectors, Route
-    from orbit_net._rpc.client.load import LoadReport
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.transport.stream import StreamOutcome
+    from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport
 
 
 class Backend:
@@ -162,7 +162,7 @@ class Backend:
             if report is not None:
                 self.report(report, self.metrics)
 
-    def report(self, report: LoadReport, settings: WeightedRoundRobin) -> None:
+    def report(self, report: OrcaLoadReport, settings: WeightedRoundRobin) -> None:
         """Record a load report from the server."""
         if self.reported is None:
             self.reported = ReportedWeight()

@@ -15,7 +15,6 @@ from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._rpc.client.call import ClientStream
 from orbit_net._rpc.client.lifecycle import Call
-from orbit_net._rpc.client.load import LoadReport
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import ConnectionLost, OrbitError, RpcError
 from orbit_net.proto.grpc.health.v1 import (
@@ -23,6 +22,7 @@ from orbit_net.proto.grpc.health.v1 import (
     HealthCheckResponse,
     HealthCheckResponseServingStatus,
 )
+from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport
 from orbit_net.proto.xds.service.orca.v3 import OrcaLoadReportRequest
 from orbit_net.status import Status
 
@@ -127,13 +127,13 @@ async def _watch_health(
 async def _watch_load(
     context: CallContext,
     period: float,
-    on_report: Callable[[LoadReport], None],
+    on_report: Callable[[OrcaLoadReport], None],
     backoff: BackoffPolicy,
     random: Random,
 ) -> None:
     """Pass on the load reports that a server sends every ``period`` seconds. Returns if it has no ORCA service."""
     request = OrcaLoadReportRequest(report_interval=timedelta(seconds=period))
-    if await _watch(context, _LOAD, request, LoadReport, on_report, lambda _: None, backoff, random):
+    if await _watch(context, _LOAD, request, OrcaLoadReport, on_report, lambda _: None, backoff, random):
         _log.warning("%r does not send ORCA load reports", context.transport)
 
 

@@ -44,17 +44,13 @@ class DnsResolver:
     """Resolves a host with the system's resolver. Each A or AAAA record is one endpoint."""
 
     def __init__(self, address: TcpAddress) -> None:
-        self._address = address
-        self.authority = address.authority
-
-    @property
-    def address(self) -> TcpAddress:
+        self.address = address
         """The host and port to resolve."""
-        return self._address
+        self.authority = address.authority
 
     async def resolve(self) -> Resolution:
         """Return an endpoint for each address, families alternating; raises :class:`ConnectError` without any."""
-        address = self._address
+        address = self.address
         # Alternate families, so that with broken IPv6 the second attempt uses IPv4 (RFC 8305 §4).
         found = interleave(await self._lookup())
         return Resolution(
@@ -62,10 +58,10 @@ class DnsResolver:
         )
 
     async def _lookup(self) -> list[TcpAddress]:
-        return await lookup(self._address)
+        return await lookup(self.address)
 
     def __repr__(self) -> str:
-        return f"<DnsResolver of {self._address}>"
+        return f"<DnsResolver of {self.address}>"
 
 
 class DnsServerResolver(DnsResolver):
@@ -78,10 +74,10 @@ class DnsServerResolver(DnsResolver):
     async def _lookup(self) -> list[TcpAddress]:
         from orbit_net._rpc.transport.dns import lookup_at  # noqa: PLC0415 - few targets name a server
 
-        return await lookup_at(self._server, self._address)
+        return await lookup_at(self._server, self.address)
 
     def __repr__(self) -> str:
-        return f"<DnsResolver of {self._address} at {self._server}>"
+        return f"<DnsResolver of {self.address} at {self._server}>"
 
 
 ResolverFactory: TypeAlias = "Callable[[str], Resolver]"

@@ -341,10 +341,10 @@ class HedgedCall:
         "_reviewing",
         "_timers",
         "_transparent",
-        "_transport",
         "_tried",
         "_wakeup",
         "stats",
+        "transport",
     )
 
     def __init__(self, transport: ClientTransport, timers: Timers, retries: ChannelRetries, method: Method) -> None:
@@ -352,7 +352,8 @@ class HedgedCall:
         self.stats: HedgingStats = HedgingStats(retries.hedging)
         self._call: Call
         """Set by the first :meth:`submit` or :meth:`withdraw`."""
-        self._transport = transport
+        self.transport = transport
+        """The transport of the attempts."""
         self._timers = timers
         self._retries = retries
         self._method = method
@@ -373,12 +374,7 @@ class HedgedCall:
     @property
     def last_error(self) -> OrbitError | None:
         """The transport's last connection error."""
-        return self._transport.last_error
-
-    @property
-    def transport(self) -> ClientTransport:
-        """The transport of the attempts."""
-        return self._transport
+        return self.transport.last_error
 
     def submit(self, call: Call) -> None:
         """Start the first attempt or, on later calls, review those in flight."""
@@ -407,7 +403,7 @@ class HedgedCall:
     def _report_timeout(self, call: Call) -> str | None:
         """Report the timeout for the first attempt that waits for a stream, if there is one."""
         waiting = next((attempt for attempt in self._attempts if attempt.waiting), None)
-        return None if waiting is None else self._transport._report_timeout(waiting)  # noqa: SLF001
+        return None if waiting is None else self.transport._report_timeout(waiting)  # noqa: SLF001
 
     # --- attempts --------------------------------------------------------------------------------
 
@@ -437,7 +433,7 @@ class HedgedCall:
     def submit_attempt(self, attempt: Attempt) -> None:
         """Request a stream for ``attempt``."""
         attempt.waiting = True
-        self._transport.submit(attempt)
+        self.transport.submit(attempt)
 
     def begin_attempt(self, attempt: Attempt, connection: ClientConnection) -> None:
         """Open the attempt's stream on ``connection``, and replay the request on it."""
@@ -664,7 +660,7 @@ class HedgedCall:
     def _withdraw(self, attempt: Attempt) -> None:
         if attempt.waiting:
             attempt.waiting = False
-            self._transport.withdraw(attempt)
+            self.transport.withdraw(attempt)
         elif attempt.delayed:
             attempt.delayed = False
             self._retries.remove(attempt)
