@@ -10,9 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import anyio
 
 from orbit_net._base.aio.user_errors import escaping
+from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+
+    from anyio.abc import TaskGroup
 
 Item = TypeVar("Item")
 
@@ -65,3 +68,12 @@ async def for_all(task: Callable[[Item], Awaitable[None]], items: Sequence[Item]
             await gather(work, [()] * min(len(left), limit - 1))
 
     await (work() if len(left) < 2 or limit < 2 else gather(operator.call, [(work,), (add_workers,)]))
+
+
+async def run_then_cancel(action: Callable[[], Awaitable[None]], tasks: TaskGroup, failures: list[OrbitError]) -> None:
+    """Run one of a stream's ``tasks``, then cancel the rest. They fail together: ``failures[0]`` is the cause."""
+    try:
+        await action()
+    except OrbitError as error:
+        failures.append(error)
+    tasks.cancel_scope.cancel()

@@ -6,12 +6,13 @@ import logging
 from collections import deque
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 from anyio import to_thread
 
 from orbit_net._base.aio.backend import LoneSignal
+from orbit_net._base.aio.gather import run_then_cancel
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.raft.convert import (
@@ -207,15 +208,6 @@ class RaftPeer:
     async def _exchange(self, stub: RaftConsensusStub) -> bool:
         """Run one stream. Returns True if it must be replaced, because the cluster ID that it presents is outdated."""
         failures: list[OrbitError] = []
-
-        async def guarded(action: Callable[[], Any]) -> None:
-            try:
-                await action()
-            except OrbitError as error:
-                # All three tasks fail when the connection does. Report the first error instead of a group.
-                failures.append(error)
-            tasks.cancel_scope.cancel()
-
         proven, is_outdated, metadata = False, False, self._metadata()
         async with stub.exchange(metadata=metadata) as stream:
 
@@ -253,9 +245,9 @@ class RaftPeer:
                     await stream.send_message(message_to_proto(message))
 
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(guarded, receive)
-                tasks.start_soon(guarded, send)
-                tasks.start_soon(guarded, self._watch)
+                tasks.start_soon(run_then_cancel, receive, tasks, failures)
+                tasks.start_soon(run_then_cancel, send, tasks, failures)
+                tasks.start_soon(run_then_cancel, self._watch, tasks, failures)
             stream.close()
         if failures:
             raise failures[0]

@@ -18,6 +18,7 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.gather import run_then_cancel
 from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
@@ -143,18 +144,10 @@ class Exchange:
         wanted: Callable[[], Awaitable[bool]],
     ) -> None:
         failures: list[OrbitError] = []
-
-        async def guarded(action: Callable[[], Awaitable[None]]) -> None:
-            try:
-                await action()
-            except OrbitError as error:
-                failures.append(error)  # the tasks fail together; the first error is the cause
-            tasks.cancel_scope.cancel()
-
         async with anyio.create_task_group() as tasks:
             for action in (partial(self._send, stream), partial(self._receive, stream), partial(self._monitor, wanted)):
-                tasks.start_soon(guarded, action)
-            tasks.start_soon(guarded, self._alarm.run)
+                tasks.start_soon(run_then_cancel, action, tasks, failures)
+            tasks.start_soon(run_then_cancel, self._alarm.run, tasks, failures)
         if failures:
             raise failures[0]
 
