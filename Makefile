@@ -44,7 +44,7 @@ docs: .venv-full/group-docs ## build the documentation into site/
 	@echo "Open site/index.html"
 
 record: .venv-full/installed ## rewrite the baselines: API lists, reference tables, golden files and Raft transcripts
-	$(BIN)/pytest -q --record $(addprefix tests/,compat/test_api.py docs/test_tables.py \
+	$(BIN)/pytest -q --record $(addprefix tests/,releases/test_api.py docs/test_tables.py \
 		compiler/test_messages.py compiler/test_services.py cluster/raft/test_transcripts.py)
 
 clean: ## remove environments and build output

@@ -42,7 +42,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
-      - run: make gen && git diff --exit-code
+      - run: make gen record && git diff --exit-code
       - run: make lint types docs
 
   full:

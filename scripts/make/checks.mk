@@ -15,8 +15,8 @@ isolated = LOGNAME=$$(id -un)-isolated sh scripts/loopback_only.sh $(1); status=
 	if [ $$status = 69 ]; then $(call without,a network namespace); else exit $$status; fi
 
 # The tests that depend on the interpreter.
-UNIT := -m 'not once and not stress' --ignore-glob='tests/compat/test_api*' --ignore-glob='tests/compat/test_*_upgrade.py' \
-	$(addprefix --ignore=tests/,compiler contract docs interop telemetry tools system/chaos system/conformance) \
+UNIT := -m 'not once and not stress' --ignore-glob='tests/releases/test_api*' --ignore-glob='tests/releases/test_*_upgrade.py' \
+	$(addprefix --ignore=tests/,compiler grpclib_api docs interop telemetry tools system/chaos system/conformance) \
 	$(addprefix --ignore=tests/cluster/,auth directory keyspace node)
 # The tests that PyPy's garbage collector, JIT, sockets or TLS can affect.
 UNIT_pypy := -m 'not stress and (jit or not once)' $(addprefix tests/cluster/,actors model raft) \
@@ -25,7 +25,7 @@ THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rp
 	rpc/server/test_blocking_handlers.py rpc/sync/test_calls.py rpc/sync/test_loop_threads.py)
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
-CHANGES := tests/compat/test_changes.py
+CHANGES := tests/releases/test_changes.py
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 LONGEST := tests/cluster/|test_default_keepalive
@@ -111,7 +111,7 @@ grpcio-pure: ## run make grpcio with pure-Python protobuf behind our codec
 
 grpcio: .venv-full/installed .venv-sdks/installed ## test the grpcio adapter with grpcio's own tests, SDKs and real grpcio
 	$(BIN)/python scripts/grpcio_suite
-	@$(call isolated,.venv-sdks/bin/pytest -q tests/sdks)
+	@$(call isolated,.venv-sdks/bin/pytest -q tests/grpcio_sdks)
 	$(BIN)/pytest -q $(ADAPTER)
 
 conformance: .venv-full/installed ## run the official protobuf conformance suite

@@ -23,7 +23,7 @@ stalls: .venv-full/installed ## repeat each async test with clocks that sometime
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 
 fallbacks: .venv/installed ## run the quick tests of the gRPC layer with all optional private names hidden: TESTS=path
-	$(PURE)/pytest $(PARALLEL) -n 2 --tier=quick -p support.hidden_names $(or $(TESTS),$(addprefix tests/,base rpc grpcio testing))
+	$(PURE)/pytest $(PARALLEL) -n 2 --tier=quick -p support.hidden_names $(or $(TESTS),$(addprefix tests/,base rpc grpcio_adapter testing))
 
 coverage: .venv-full/group-integrations node-tools ## compare the branch coverage of the quick tier with that of both tiers
 	sh scripts/coverage.sh $(BIN) $(PARALLEL)

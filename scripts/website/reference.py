@@ -23,7 +23,7 @@ GROUPS = {
     "Transport and protocols": ("net", "proto"),
     "Migration": ("grpcio", "grpcio.aio", "grpcio.experimental", "grpclib", "orbit_rs"),
 }
-"""The public modules (docs/reference/compatibility.md). tests/compat checks the same modules."""
+"""The public modules (docs/reference/compatibility.md). tests/releases checks the same modules."""
 
 _MAIN = {
     "client": ("Channel", "ChannelSettings", "TlsConfig", "RetryPolicy", "ClientStream"),

@@ -105,7 +105,7 @@ async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_p
         async with operator.section("Check the cluster"):
             await operator.next()
 
-        async with operator.section("Upgrade"):  # tests/compat does this with the code of a release
+        async with operator.section("Upgrade"):  # tests/releases does this with the code of a release
             await cluster.stop("a")
             await operator.next()
             await cluster.wait("a")

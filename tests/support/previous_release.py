@@ -1,6 +1,6 @@
 """Run the previous release's examples, and its quick tests that import only public modules, on the current package.
 
-``tests/compat/accepted-failures.toml`` lists the tests that may fail. An entry that matches no failure is an error too.
+``tests/releases/accepted-failures.toml`` lists the tests that may fail. An entry that matches no failure is an error.
 """
 
 import argparse
@@ -18,10 +18,13 @@ import pytest
 
 from support.releases import COMMITS, ROOT, check_out
 
-ACCEPTED = ROOT / "tests" / "compat" / "accepted-failures.toml"
+ACCEPTED = ROOT / "tests" / "releases" / "accepted-failures.toml"
 PRIVATE = re.compile(r"\borbit_net(\.\w+)*(\.| import )_[a-z]")
-OMITTED = tuple(f"tests/{name}" for name in ("compat/", "docs/", "interop/", "sdks/", "system/chaos/", "web_clients/"))
-"""Tests of the release's own files, and folders outside the quick tier."""
+OMITTED = tuple(
+    f"tests/{name}"
+    for name in ("compat/", "releases/", "docs/", "interop/", "sdks/", "grpcio_sdks/", "system/chaos/", "web_clients/")
+)
+"""Tests of the release's own files, and folders outside the quick tier, also by their names in 0.4.0."""
 EXAMPLES = (
     "tests/docs/test_examples.py::test_example_program_prints_its_documented_output",
     "tests/docs/test_examples.py::test_tests_of_the_greeter_example_pass",

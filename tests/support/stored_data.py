@@ -1,4 +1,4 @@
-"""The data sets in tests/compat/data, which released versions wrote, and helpers to compare what stores hold."""
+"""The data sets in tests/releases/data, which released versions wrote, and helpers to compare what stores hold."""
 
 import tarfile
 from contextlib import closing
@@ -8,7 +8,7 @@ from orbit_net._cluster.wal.files import CustomSyncFiles
 from orbit_net.raft import DurableStorage
 from orbit_net.transactions import DiskLog, DiskVoteLog
 
-DATA = Path(__file__).parents[1] / "compat" / "data"
+DATA = Path(__file__).parents[1] / "releases" / "data"
 UNSYNCED = CustomSyncFiles(lambda descriptor: None)
 """The local disk without waiting for it."""
 

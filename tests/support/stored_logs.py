@@ -1,6 +1,6 @@
 """Logs with fixed content and fixed IDs: every kind of record, before and after a checkpoint.
 
-Run with commit 3c412de, this module wrote tests/compat/data/data-3c412de-checkpoints.tar.gz::
+Run with commit 3c412de, this module wrote tests/releases/data/data-3c412de-checkpoints.tar.gz::
 
     python stored_logs.py FOLDER && tar -czf data-3c412de-checkpoints.tar.gz -C FOLDER .
 """

@@ -10,7 +10,7 @@ from orbit_net._cluster.state.identity import Identity, decode_identity
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
 
-STORED = (Path(__file__).parents[2] / "compat" / "data" / "store-1.json").read_bytes()
+STORED = (Path(__file__).parents[2] / "releases" / "data" / "store-1.json").read_bytes()
 X, Y = "a" * 16, "b" * 16
 
 
