@@ -40,7 +40,9 @@ async def echo(request: InvocationRequestProto) -> str:
 async def main() -> None:
     """Start the nodes, and use each transport once."""
     resolver = StaticNodeResolver([])
-    addresses, banks, rafts = {}, {}, {}
+    addresses: dict[orbit.NodeId, str] = {}
+    banks: dict[orbit.NodeId, TransactionNode] = {}
+    rafts: dict[orbit.NodeId, orbit.RaftConsensus] = {}
     async with AsyncExitStack() as stack:
         # Each node serves all four transports on one port.
         for node in NODES:
