@@ -89,7 +89,7 @@ SAMPLE_3.15 := --sample=2
 SAMPLE_pypy := --sample=6
 
 threads: dist/wheel ## run the tests of threads on free-threaded Python
-	$(MAKE) -o dist/wheel python-3.14t TESTS="-m 'not stress' $(THREADS)"
+	$(MAKE) -o dist/wheel python-3.14t SHORT= TESTS="-m 'not stress' $(THREADS)"
 
 eager: .venv/ready ## run the quick tests on asyncio under its eager task factory, with Python 3.12
 	@python=$$(sh scripts/find_python.sh 3.12) || { $(call without,Python 3.12); exit; }; set -ex; \

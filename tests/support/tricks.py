@@ -25,7 +25,7 @@ OWN_CLASSES = {
     "_base/deprecation.py",
     "_base/public.py",
     "_cluster/actors/actor_type.py",
-    "_cluster/actors/durable/schema.py",
+    "_cluster/actors/durable/definition.py",
     "_rpc/codec/compilation.py",
     "_rpc/codec/deferred.py",
     "_rpc/codec/fields.py",

@@ -62,3 +62,22 @@ def test_pyodide_runs_in_memory_calls_and_rejects_sockets_and_tls(tmp_path):
     program = program.replace(RUN, IN_MEMORY + ELSEWHERE)
     printed = run_in_pyodide(program, tmp_path, GREETER / "generated")
     assert re.fullmatch(re.escape(SAID) + REFUSED, printed), printed
+
+
+@pytest.mark.slow
+def test_deadline_expires_although_the_loop_rejects_a_time_that_has_just_passed(tmp_path):
+    program = """
+import asyncio, types
+from orbit_net._rpc.transport.timers import Timers
+
+def too_late(*arguments, **options):
+    raise ValueError("Can't schedule in the past")
+
+loop, timers = asyncio.get_running_loop(), Timers()
+loop.call_at, expired, task = too_late, loop.create_future(), loop.create_task(timers.run())
+await asyncio.sleep(0)
+timers.add(loop.time() + 0.2, types.SimpleNamespace(expire=lambda: expired.set_result("expired")))
+await asyncio.wait([expired, task], return_when="FIRST_COMPLETED")
+print(expired.result())
+"""
+    assert run_in_pyodide(program, tmp_path) == "expired\n"

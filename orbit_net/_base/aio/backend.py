@@ -271,7 +271,7 @@ async def _call_logged(function: Callable[[], object]) -> None:
     try:
         function()
     except Exception:
-        logging.getLogger("orbit_net").exception("an operation that another thread requested failed")
+        logging.getLogger("orbit_net.containment").exception("an operation that another thread requested failed")
 
 
 class _LastBackend(threading.local):

@@ -31,9 +31,7 @@ _LEAF: Final = 4
 _WIDE: Final = 32
 """From this many fields on, a decoder copies a dictionary of defaults, and touches only the fields that it reads."""
 _UNUSUAL: Final = 32
-"""Extra blocks for what encoders rarely write, and costs much time per byte: a field again."""
-_EMPTY_ROW: Final = 4
-"""Extra blocks for an empty message in a list, so that about 200,000 fit."""
+"""Extra blocks for what encoders rarely write, and costs much time per byte: a field again, or an empty row."""
 _SLICED: Final = 1024
 """A shorter element of a list is decoded from a copy of its bytes: CPython allocates each offset above 256."""
 
@@ -275,7 +273,7 @@ def _add_cases(
             if kind.type == "message" and not (kind.wrapper or kind.delimited):
                 _read_element(source, kind, label)
                 if counted:
-                    _weigh(source, _EMPTY_ROW, "not size and ")
+                    _weigh(source, _UNUSUAL, "not size and ")
             else:
                 read_value(source, kind, label, "None", counted=counted)
             if kind.closed:

@@ -6,13 +6,14 @@ scope stack. When a deadline expires, its target's ``expire()`` is called.
 
 from __future__ import annotations
 
+import sys
 from heapq import heapify, heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.backend import current_backend, is_loop_shutdown
+from orbit_net._base.aio.backend import current_backend, is_loop_shutdown, running_loop
 from orbit_net._base.aio.lifecycle import opened_elsewhere
 from orbit_net._base.public import set_module
 
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._base.aio.backend import EventLoop, Wakeup
+
+_IN_BROWSER: Final = sys.platform == "emscripten"
 
 
 class Expiring(Protocol):
@@ -124,6 +127,11 @@ class Timers:
                     await changed.wait()
                     continue
                 self._sleeping_until = self._heap[0][0]
+                if _IN_BROWSER:  # Pyodide's call_at raises for a time that has just passed, so a scope may never expire
+                    alarm = running_loop().call_later(max(0, self._sleeping_until - self.now()), changed.set)
+                    await changed.wait()
+                    alarm.cancel()
+                    continue
                 with self.new_scope(deadline=self._sleeping_until):
                     await changed.wait()
         except BaseException as error:

@@ -87,14 +87,6 @@ def test_limit_that_a_program_has_set_also_applies_to_ordinary_data():
             copied(strict, message)
 
 
-@pytest.mark.slow
-def test_long_list_of_mostly_empty_rows_is_accepted():
-    from orbit_net.details import Help, HelpLink
-
-    message = Help(links=[HelpLink(url="" if n % 10 else "a") for n in range(110_000)])
-    assert len(copied(Codec(), message).links) == 110_000
-
-
 def test_json_for_googles_classes_is_limited_by_its_expansion_too():
     from google.protobuf.descriptor_pb2 import FileDescriptorSet
 

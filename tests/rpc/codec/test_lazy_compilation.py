@@ -17,22 +17,14 @@ Codec()
 ours = [name for name in compiled if str(name).startswith(("<encode ", "<decode "))]
 """
 _ACTOR = """
-import time
 from orbit_net.proto.orbit.shared import *
 request = InvocationRequestProto(method="move", arguments="[1]", reference=AddressableReferenceProto(key=KeyProto("a")))
 content = MessageContentProto(invocation_request=request)
 message = MessageProto(message_id=1, source=NodeIdProto("a", "b"), content=content)
-started = time.process_time()
+lines = []
+sys.addaudithook(lambda event, seen: event == "compile" and seen[1][0] == "<" and lines.extend(seen[0].splitlines()))
 codec = Codec()
 assert codec.decode(codec.encode(message, MessageProto), MessageProto) == message
-spent = time.process_time() - started
-"""
-_YARDSTICK = """
-import dataclasses
-text = open(dataclasses.__file__).read()
-started = time.process_time()
-compile(text, "yardstick", "exec")
-yardstick = time.process_time() - started
 """
 
 
@@ -47,6 +39,5 @@ def test_codec_is_compiled_on_first_use_and_not_at_import():
     assert "MessageProto" in _run(f"{_IMPORT}\n{_ACTOR}\nprint([n for n in compiled if '<encode' in str(n)])")
 
 
-def test_first_codec_use_costs_less_than_compiling_3000_lines():
-    program = f"{_IMPORT}\n{_ACTOR}\n{_YARDSTICK}\nprint(spent / yardstick)"
-    assert min(float(_run(program)) for _ in range(5)) < 2
+def test_first_codec_use_compiles_fewer_than_1500_lines():
+    assert 0 < int(_run(f"{_IMPORT}\n{_ACTOR}\nprint(len(lines))")) < 1_500
