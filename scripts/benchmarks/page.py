@@ -25,6 +25,7 @@ Client and server are separate processes on one machine, joined by loopback TCP.
 take turns in rounds of at least {seconds:g} s each. A ratio is taken within each round, because the machine's speed
 drifts. Each figure is the median of the rounds, and **±** is its approximate 95 % confidence interval: 1.57 times the
 interquartile range, divided by the root of the number of rounds. For a pair it is the wider of the two.
+It describes one machine: on another, the ratios can differ by much more.
 
 A pair such as 40/50 is the CPU time per call of the **client/server**, in all threads. **×** is the ratio to the
 table's first row. *orbit_net* is the native API, and *adapter* is the grpcio program, unchanged, on the
@@ -32,6 +33,13 @@ table's first row. *orbit_net* is the native API, and *adapter* is the grpcio pr
 
 """
 _FOOT = """\
+## Reloading nginx
+
+In 200 reloads of nginx 1.22, the web client lost none of 8,066 calls over HTTP/2. Over HTTP/1.1 it lost 8 of 33,568
+before they reached the server, and no call ran twice. Each protocol had four callers with TLS and four without, on
+loopback and two busy AMD EPYC cores. `make bench` does not repeat this measurement; run
+`RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k asyncio`.
+
 ## Measuring
 
 | Command | Result |
