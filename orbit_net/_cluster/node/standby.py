@@ -23,6 +23,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._cluster.home_record import Record, encode_homes
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.wal import LocalFiles, RecordLog
+from orbit_net._cluster.wal.directory import INITIAL_FILES
 from orbit_net._cluster.wal.folders import names_in
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net.errors import StorageError
@@ -46,7 +47,6 @@ _EXPOSED: Final = "they may read the states of actors, and change them in transa
 _HOMES_EXPOSED: Final = "they may read, move and discard all transactional state"
 
 # All that the logs hold while they are unused. A test compares it with what the feature writes.
-_FILES: Final = ["lock", "log-000000000001", "manifest", "mark"]
 _NO_HOMES: Final = encode_homes(Record(fresh=True))
 _OPENED: Final = re.compile(rb'\["opened",(\d+)\]')
 
@@ -79,7 +79,7 @@ class UnusedLogs:
             self.votes.load()
             self.decisions.load()
             return True
-        if found != [["decisions", "votes"], _FILES, _FILES, _FILES]:
+        if found != [["decisions", "votes"], INITIAL_FILES, INITIAL_FILES, INITIAL_FILES]:
             return False
         if _records(self.votes):
             return False
