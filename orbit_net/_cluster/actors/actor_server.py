@@ -111,6 +111,33 @@ _LEAVING: Final = 128
 """The cost of one deactivation in those units, so that there are 16 per iteration."""
 
 
+class LocalActors:
+    """The part of an :class:`ActorServer` that it shares with its node."""
+
+    def __init__(self) -> None:
+        self.activations: dict[AddressableReference, Activation] = {}
+        self.tasks = TaskOwner("an actor server")
+        self.host_typed: Callable[[type, str, Factory | None], Hosted] | None = None
+        """Prepares a subclass of ``Actor``. It is set by the node."""
+        self.reentrant: set[tuple[str, str]] = set()
+        """The known re-entrant methods, as actor type and method name."""
+
+    def caller(self, grace: float = 30.0) -> Caller | None:
+        """Return the running method or hook of a local actor that the current task works for, if there is one."""
+        turn = calling.get()
+        if turn is None or turn.over or turn.reference not in self.activations:
+            return None
+        task = self.tasks.caller()
+        is_direct = (task is not None and task.is_direct) or working_task.get() == anyio.get_current_task().id
+        return Caller(lambda: not turn.over, is_direct, grace=grace)
+
+    def hand_over(self, reference: AddressableReference) -> None:
+        """Deactivate an actor after its running turn. Its queued invocations are then routed again."""
+        activation = self.activations.get(reference)
+        if activation is not None:
+            activation.defer_queued()
+
+
 @set_module("orbit_net.messaging")
 class ActorServer(Openable):
     """Hosts actors: activates each on its first invocation, and runs its invocations one at a time.
@@ -140,18 +167,14 @@ class ActorServer(Openable):
         self._release = release or _nothing
         self._redeliver = redeliver or self.submit
         self._types: dict[str, ActorType] = {}
-        self._activations: dict[AddressableReference, Activation] = {}
+        self._local = LocalActors()
+        self._activations, self._tasks = self._local.activations, self._local.tasks
         self._running: dict[Activation, tuple[str, float]] = {}
         self._quarantine = Quarantine()
-        self._tasks = TaskOwner("an actor server")
         self._emptied = Signal()
         self._leaving = Signal()
         self._all_leave = False
         self._runners: dict[str, Callable[[Activation], Runner]] = {}
-        self._host_typed: Callable[[type, str, Factory | None], Hosted] | None = None
-        """Prepares a subclass of ``Actor``. It is set by the node that owns this server."""
-        self._reentrant: set[tuple[str, str]] = set()
-        """The known re-entrant methods, as actor type and method name."""
         self._may_have = has_room
         self._quota = ActivationQuota(self._has_room)
 
@@ -173,11 +196,11 @@ class ActorServer(Openable):
             raise ConfigurationError(f"the actor type {name!r} is already registered")
         if not is_typed(actor_class):
             self._types[name], self._runners[name] = ActorType(actor_class, name, factory), PlainRunner
-        elif self._host_typed is None:
+        elif self._local.host_typed is None:
             raise ConfigurationError(f"{name} is an Actor, which needs a node: register it with an ActorNode")
         else:
-            self._types[name], self._runners[name] = self._host_typed(actor_class, name, factory)
-        self._reentrant.update((name, method) for method in self._types[name].reentrant)
+            self._types[name], self._runners[name] = self._local.host_typed(actor_class, name, factory)
+        self._local.reentrant.update((name, method) for method in self._types[name].reentrant)
 
     @property
     def addressable_types(self) -> tuple[str, ...]:
@@ -217,16 +240,7 @@ class ActorServer(Openable):
     async def aclose(self) -> None:
         """Cancel all actors immediately, and fail the invocations that have not started."""
         self._check_loop("an actor server")
-        await run_close(self._aclose, self._caller() or self._tasks.caller())
-
-    def _caller(self, grace: float = 30.0) -> Caller | None:
-        """Return the running method or hook of a local actor that the current task works for, if there is one."""
-        turn = calling.get()
-        if turn is None or turn.over or turn.reference not in self._activations:
-            return None
-        task = self._tasks.caller()
-        is_direct = (task is not None and task.is_direct) or working_task.get() == anyio.get_current_task().id
-        return Caller(lambda: not turn.over, is_direct, grace=grace)
+        await run_close(self._aclose, self._local.caller() or self._tasks.caller())
 
     async def _aclose(self) -> None:
         try:
@@ -241,7 +255,7 @@ class ActorServer(Openable):
         In an actor's method or hook, this only starts the drain: other actors may be waiting for that one.
         """
         self._tasks.check_home()
-        await run_close(self._drain, self._caller())
+        await run_close(self._drain, self._local.caller())
 
     async def _drain(self) -> None:
         # Loop, because an invocation that arrives during a deactivation can activate the actor again.
@@ -270,12 +284,6 @@ class ActorServer(Openable):
         activation = self._activations.get(reference)
         if activation is not None:
             activation.close()
-
-    def _hand_over(self, reference: AddressableReference) -> None:
-        """Deactivate an actor after its running turn. Its queued invocations are then routed again."""
-        activation = self._activations.get(reference)
-        if activation is not None:
-            activation.defer_queued()
 
     async def _sweep(self) -> None:
         """Deactivate idle actors, checking four times per idle period."""

@@ -13,7 +13,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
-from orbit_net._cluster.actors.actor_server import ActorServer
+from orbit_net._cluster.actors.actor_server import ActorServer, LocalActors
 from orbit_net._cluster.actors.actor_stats import reported
 from orbit_net._cluster.actors.actor_type import Marks, is_typed, marks_of, name_of
 from orbit_net._cluster.actors.announcement import Departures, Inquiry, announce
@@ -39,13 +39,11 @@ from orbit_net.model import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from uuid import UUID
 
     from anyio.abc import ByteStream
 
-    from orbit_net._base.aio.closing import Caller
-    from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.connection_service import OrbitConnectionService
     from orbit_net._cluster.actors.durable.reference import DurableRef
     from orbit_net._cluster.actors.durable.registry import Registry
@@ -69,7 +67,7 @@ class ActorParts:
     """The internal parts of an :class:`ActorNode` that its owner works with."""
 
     router: InvocationRouter
-    activations: Mapping[AddressableReference, Activation]
+    local: LocalActors
     new_registry: Callable[[], Registry]
     registry: Registry | None = None
     checks_schemas: bool = True
@@ -152,8 +150,8 @@ class ActorNode(Openable):
         self._departures = Departures(lookup, inquiry, self.settings.backoff, self._random, self._tasks)
         info = PeerInfo(node_id, lookup, channels)
         self._handover = Handover(node_id, lookup, self.actors, info, self._tasks, self.settings.connect_timeout)
-        activations = self.actors._activations  # noqa: SLF001 - internal to this package
-        self._deadlocks = DeadlockDetector(node_id, lookup, activations, info)
+        self._local = local = self.actors._local  # noqa: SLF001 - internal to this package
+        self._deadlocks = DeadlockDetector(node_id, lookup, local.activations, info)
         self._router = InvocationRouter(
             node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
         )
@@ -173,9 +171,9 @@ class ActorNode(Openable):
         self._invoker = Invoker(
             node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
-        self._parts = ActorParts(self._router, activations, self._new_registry)
-        self.actors._host_typed = lambda *given: self._parts.durable().register(*given)  # noqa: SLF001 - as above
-        self.actors._reentrant = self._invoker.reentrant  # noqa: SLF001 - as above
+        self._parts = ActorParts(self._router, local, self._new_registry)
+        local.host_typed = lambda *given: self._parts.durable().register(*given)
+        local.reentrant = self._invoker.reentrant
         self._unsubscribe: Callable[[], None] | None = None
 
     def _new_registry(self) -> Registry:
@@ -316,10 +314,7 @@ class ActorNode(Openable):
     async def aclose(self) -> None:
         """Stop immediately: pending invocations fail and actors are cancelled. See :meth:`drain`."""
         self._check_loop("a node")
-        await run_close(self._aclose, self._caller() or self.actors._tasks.caller() or self._tasks.caller())  # noqa: SLF001
-
-    def _caller(self) -> Caller | None:
-        return self.actors._caller()  # noqa: SLF001 - internal to this package
+        await run_close(self._aclose, self._local.caller() or self._local.tasks.caller() or self._tasks.caller())
 
     async def _aclose(self) -> None:
         if self._unsubscribe is not None:
@@ -349,7 +344,7 @@ class ActorNode(Openable):
         In a method or hook of one of the node's actors, this only starts the drain.
         """
         self._check_loop("a node")
-        await run_close(self._drain, self._caller())
+        await run_close(self._drain, self._local.caller())
 
     async def _drain(self) -> None:
         self.status = NodeStatus.DRAINING

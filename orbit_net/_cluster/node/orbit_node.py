@@ -351,7 +351,7 @@ class OrbitNode(Openable):
 
     def _caller(self, grace: float = 10.0) -> Caller | None:
         """Return the actor's turn or the call that the current task works for, if this node runs it."""
-        return self.actors.actors._caller(grace) or self.server._caller()  # noqa: SLF001 - not public
+        return self._parts.actor_parts.local.caller(grace) or self.server._caller()  # noqa: SLF001 - not public
 
     async def _aclose(self) -> None:
         # Actors close first: they release their entries in the directory, which may be on this server.

@@ -52,7 +52,7 @@ async def rebalance(parts: NodeParts, directory: JoinedDirectory) -> None:
 
 async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
     """Move the actors that belong to ``peers``, and return the peers that cannot take theirs yet."""
-    guard, activations = parts.store.guard, parts.actor_parts.activations
+    guard, activations = parts.store.guard, parts.actor_parts.local.activations
     schemas = schemas_of(parts)
     if schemas is None or guard is None or not guard.is_active:
         return set()

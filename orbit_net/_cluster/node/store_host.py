@@ -143,7 +143,7 @@ class StoreHost:
         if isinstance(parts.directory, JoinedDirectory):
             self.offer_types()
             await parts.directory.publish_types()
-        await self._for_actors(added, parts.actors.actors._hand_over)  # noqa: SLF001 - not public
+        await self._for_actors(added, parts.actor_parts.local.hand_over)
 
 
 def _is_failing(guard: StoreGuard) -> bool:
