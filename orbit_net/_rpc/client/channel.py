@@ -31,7 +31,7 @@ from orbit_net._rpc.client.resolver.registry import DnsResolver, FixedResolver, 
 from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
 from orbit_net._rpc.client.retry.budget import ChannelRetries
 from orbit_net._rpc.client.settings import ChannelSettings
-from orbit_net._rpc.client.subchannel import Subchannel
+from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
@@ -161,7 +161,7 @@ def transport_for(
 
         def make(connector: Connector | None = None, **options: Any) -> Subchannel:
             made = Subchannel(connector, name=target, settings=settings, random=random, observer=observer, **options)
-            made._set_max_connections(plan.max_connections)  # noqa: SLF001
+            queue_of(made).max_connections = plan.max_connections
             return made
 
         if isinstance(resolver, FixedResolver):

@@ -15,7 +15,7 @@ timeout closes the others when the load falls.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -28,9 +28,9 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.dialer import ClosedBeforeUse, Dialer
+from orbit_net._rpc.client.stream_queue import StreamQueue
 from orbit_net._rpc.client.stream_shortage import StreamShortage, is_http1_pool, still_waiting
 from orbit_net._rpc.http2 import Counters
-from orbit_net._rpc.transport.freeze import is_catching_up
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 
 if TYPE_CHECKING:
@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from orbit_net.errors import OrbitError
 
 
+_CAPACITY: Final = attrgetter("capacity")
+_OPEN_STREAMS: Final = attrgetter("open_streams")
 _MAX_EARLY_GOAWAYS: Final = 3
 """Consecutive GOAWAYs on new connections that are retried without backoff.
 
@@ -79,15 +81,11 @@ class Subchannel:
         "_backoff_earliest",
         "_connections",
         "_connector",
-        "_current",
         "_dialer",
         "_ended",
-        "_extra",
         "_failures",
         "_is_resolving",
-        "_max_connections",
         "_name",
-        "_on_capacity",
         "_queue",
         "_random",
         "_route_connector",
@@ -125,8 +123,6 @@ class Subchannel:
         attempt_delay: float = 0.25,
         observer: Callable[[Subchannel], None] | None = None,
     ) -> None:
-        self._on_capacity: Callable[[], None] | None = None
-        """Called after a state change and whenever a stream may have become free, before the queue is served."""
         self.observers: tuple[Callable[[Subchannel], None], ...] = () if observer is None else (observer,)
         self.counters: Counters | None = None
         self.last_error: OrbitError | None = None
@@ -147,16 +143,13 @@ class Subchannel:
         self._scope: anyio.CancelScope | None = None
         self._backoff: anyio.CancelScope | None = None
         self._backoff_earliest = 0.0
-        self._current: ClientConnection | None = None
-        self._extra: tuple[ClientConnection, ...] = ()  # usable, and younger than the current one
-        self._max_connections = 1
         self._route_connector = connector
         self._scaling: anyio.CancelScope | None = None
         self._scaling_error: OrbitError | None = None
         self._shortage: StreamShortage | None = None
         self._connections: dict[ClientConnection, None] = {}
         self._ended = Signal()
-        self._queue: OrderedDict[PendingCall, None] = OrderedDict()
+        self._queue = StreamQueue()
 
     def start(self, tasks: Tasks) -> None:
         """Set the task group in which connections run. Does not connect."""
@@ -185,12 +178,12 @@ class Subchannel:
     def _notify(self) -> None:
         for observer in self.observers:
             observer(self)
-        if self._on_capacity is not None:
-            self._on_capacity()
+        if self._queue.on_capacity is not None:
+            self._queue.on_capacity()
 
     def _set_max_connections(self, limit: int) -> None:
         """Set the limit on usable connections. Lowering it closes none."""
-        self._max_connections = limit
+        self._queue.max_connections = limit
         self._scale()
 
     @property
@@ -199,38 +192,31 @@ class Subchannel:
         return tuple(self._connections)
 
     @property
-    def _usable_connections(self) -> tuple[ClientConnection, ...]:
-        """The connections that take new calls, oldest first."""
-        return () if self._current is None else (self._current, *self._extra)
-
-    @property
     def capacity(self) -> int | None:
         """The server's limit on concurrent streams, summed over the usable connections; None without one."""
-        if self._extra:
-            return sum(connection.capacity for connection in self._usable_connections)
-        return None if self._current is None else self._current.capacity
+        usable = self._queue.connections
+        return sum(map(_CAPACITY, usable)) if usable else None
 
     @property
     def connection(self) -> ClientConnection | None:
         """The oldest connection for new calls, if there is one."""
-        return self._current
+        usable = self._queue.connections
+        return usable[0] if usable else None
 
     @property
     def active(self) -> int:
         """The number of calls that are open on a usable connection or queued."""
-        if self._extra:
-            return len(self._queue) + sum(connection.open_streams for connection in self._usable_connections)
-        return len(self._queue) + (0 if self._current is None else self._current.open_streams)
+        return sum(map(_OPEN_STREAMS, self._queue.connections), len(self._queue.calls))
 
     @property
     def waiting(self) -> int:
         """The number of calls queued for a stream."""
-        return len(self._queue)
+        return len(self._queue.calls)
 
     @property
     def queue(self) -> tuple[PendingCall, ...]:
         """The calls queued for a stream, oldest first."""
-        return tuple(self._queue)
+        return tuple(self._queue.calls)
 
     @property
     def streams(self) -> int:
@@ -248,10 +234,6 @@ class Subchannel:
         return (self,)
 
     @property
-    def _is_catching_up(self) -> bool:
-        return any(map(is_catching_up, self._usable_connections))
-
-    @property
     def _closed(self) -> bool:
         return self.state is Connectivity.SHUTDOWN
 
@@ -263,10 +245,10 @@ class Subchannel:
         The call fails instead if the subchannel is shut down, or if it is in TRANSIENT_FAILURE and the call is not
         wait-for-ready.
         """
-        current = self._current
+        usable = self._queue.connections
         # Do not overtake queued calls.
-        if current is not None and not self._queue and current.can_open:
-            call.begin(current)
+        if usable and not self._queue.calls and usable[0].can_open:
+            call.begin(usable[0])
             return
         if self._tasks is None:
             raise ConfigurationError("the channel is not open: use it inside 'async with Channel(...) as channel'")
@@ -275,52 +257,31 @@ class Subchannel:
         elif self.state is Connectivity.TRANSIENT_FAILURE and not (self.demand() or call.wait_for_ready):
             call.refuse(self.last_error or ConnectError(f"no connection to {self._name}"))
         else:
-            self._queue[call] = None
+            self._queue.calls[call] = None
             if self.state is Connectivity.IDLE:
                 self._connect()
             else:
                 self._serve_queue()
 
-    def _offer(self, call: PendingCall) -> bool:
-        """Start ``call`` if a stream is free and no call is queued. Return whether it was started."""
-        if self._queue or (connection := self._oldest_free()) is None:
-            return False
-        call.begin(connection)
-        return True
-
-    def _oldest_free(self) -> ClientConnection | None:
-        current = self._current
-        if current is None or current.can_open:
-            return current
-        return next((connection for connection in self._extra if connection.can_open), None)
-
     def withdraw(self, call: PendingCall) -> None:
         """Remove ``call`` from the queue of calls that wait for an HTTP/2 stream, if it is there."""
-        self._queue.pop(call, None)
+        self._queue.calls.pop(call, None)
 
     def _report_timeout(self, call: PendingCall) -> str | None:
         """Return what ``call``, which has timed out, was waiting for. A shortage of streams is also logged."""
-        if call not in self._queue or self.last_error is not None:
+        if call not in self._queue.calls or self.last_error is not None:
             return None
-        if self._current is None:
+        if not self._queue.connections:
             return still_waiting(self._name, is_resolving=self._is_resolving)
-        if self._is_catching_up:
+        if self._queue.is_catching_up:
             return f"the channel was still checking its connection to {self._name} after a pause"
         if self._shortage is None:
             self._shortage = StreamShortage(self._name, "ChannelSettings.max_connections_per_subchannel")
-        return self._shortage.report(self._usable_connections, self._max_connections, self._scaling_error)
+        return self._shortage.report(self._queue.connections, self._queue.max_connections, self._scaling_error)
 
     def _serve_queue(self) -> None:
-        while self._queue and (connection := self._oldest_free()) is not None:
-            call, _ = self._queue.popitem(last=False)
-            call.begin(connection)
+        self._queue.serve()
         self._scale()
-
-    def _refuse_queued(self, error: OrbitError, *, everyone: bool = False) -> None:
-        for call in [call for call in self._queue if everyone or not call.wait_for_ready]:
-            if call in self._queue:  # refusing an earlier call may have withdrawn it
-                del self._queue[call]
-                call.refuse(error)
 
     # --- connections -----------------------------------------------------------------------------
 
@@ -383,14 +344,14 @@ class Subchannel:
         self.state = Connectivity.TRANSIENT_FAILURE
         delay = self._settings.backoff.delay(self._failures, self._random)
         self._dialer.note_failure(error, delay)
-        self._refuse_queued(error)
+        self._queue.refuse(error)
         # The delay counts from the start of the attempt (gRPC's connection-backoff.md).
         with anyio.CancelScope(deadline=started + delay) as self._backoff:
             self._backoff_earliest = started + (self._settings.backoff.on_demand or 0.0)
             await anyio.sleep_forever()
         self._backoff = None
         # With no call waiting, go IDLE instead of reconnecting forever.
-        if self._queue or self._closed or self.state is Connectivity.CONNECTING:
+        if self._queue.calls or self._closed or self.state is Connectivity.CONNECTING:
             return True
         self.state = Connectivity.IDLE
         return False
@@ -424,7 +385,7 @@ class Subchannel:
             connection.close("the channel was closed")
             return
         connection.on_change = self._on_change
-        self._current = connection
+        self._queue.connections = (connection,)
         self._failures = 0
         self.last_error = None
         self.state = Connectivity.READY
@@ -448,31 +409,24 @@ class Subchannel:
             self._slower *= 2
 
     def _on_change(self) -> None:
-        """Handle a change of the current connection: a free stream, a new limit, GOAWAY or loss."""
-        current = self._current
-        if current is not None and not current.usable:
-            self._drop_unusable()
-            return
-        if self._on_capacity is not None:
-            self._on_capacity()
-        if self._queue:
+        """Handle a change of a connection: a free stream, a new limit, GOAWAY or loss."""
+        for connection in self._queue.connections:
+            if not connection.usable:
+                self._drop_unusable()
+                return
+        if self._queue.on_capacity is not None:
+            self._queue.on_capacity()
+        if self._queue.calls:
             self._serve_queue()
-
-    def _on_extra_change(self) -> None:
-        if all(connection.usable for connection in self._extra):
-            self._on_change()
-        else:
-            self._drop_unusable()
 
     def _drop_unusable(self) -> None:
         """Stop using the connections that were lost or are draining. Those drain in their own tasks."""
-        before = self._usable_connections
+        before = self._queue.connections
         dropped = [connection for connection in before if not connection.usable]
         for connection in dropped:
             self._slow_keepalive(connection)
         if kept := [connection for connection in before if connection.usable]:
-            self._current, self._extra = kept[0], tuple(kept[1:])
-            self._current.on_change = self._on_change
+            self._queue.connections = tuple(kept)
             if any(connection.open_streams for connection in dropped):
                 self._notify()  # health checks and load reports must move to a usable connection
             self._serve_queue()
@@ -485,26 +439,26 @@ class Subchannel:
 
     def _forget_connections(self) -> None:
         """Use none of the present connections for new calls, and stop opening further ones."""
-        if self._current is not None:
+        if self._queue.connections:
             self._failures = 0  # failures of extra connections do not delay the reconnect
-        self._current, self._extra, self._scaling_error = None, (), None
+        self._queue.connections, self._scaling_error = (), None
         if self._scaling is not None:
             self._scaling.cancel()
             self._scaling = None
 
     def _go_idle(self) -> None:
         self.state = Connectivity.IDLE
-        if self._queue:
+        if self._queue.calls:
             self.connect()
 
     # --- connection scaling (gRFC A105) ----------------------------------------------------------
 
     @property
     def _needs_connection(self) -> bool:
-        current = self._current
-        if current is None or not self._queue or 1 + len(self._extra) >= self._max_connections:
+        usable = self._queue.connections
+        if not (self._queue.calls and 0 < len(usable) < self._queue.max_connections):
             return False
-        return not (is_http1_pool(current) or self._is_catching_up)
+        return not (is_http1_pool(usable[0]) or self._queue.is_catching_up)
 
     def _scale(self) -> None:
         """Start opening further connections if calls are queued, the limit allows it, and no attempt is pending."""
@@ -528,10 +482,10 @@ class Subchannel:
                 if self._scaling is not scope:  # the cancellation came too late for the dial
                     connection.close("the connection attempt was abandoned")
                     return
-                connection.on_change = self._on_extra_change
-                self._extra += (connection,)
+                connection.on_change = self._on_change
+                self._queue.connections += (connection,)
                 self._failures, self._scaling_error = 0, None
-                self._on_extra_change()
+                self._on_change()
         if self._scaling is scope:
             self._scaling = None
 
@@ -559,13 +513,13 @@ class Subchannel:
     def _stop(self) -> None:
         self.state = Connectivity.SHUTDOWN
         self._forget_connections()
-        self._refuse_queued(NetworkError("the channel is closed"), everyone=True)
+        self._queue.refuse(NetworkError("the channel is closed"), everyone=True)
         if self._scope is not None:
             self._scope.cancel()
 
     def leave(self) -> None:
         """Drain the usable connections. Further calls use a new one."""
-        connections = self._usable_connections
+        connections = self._queue.connections
         self._forget_connections()
         for connection in connections:
             self._retire(connection)
@@ -587,4 +541,9 @@ class Subchannel:
             await self._ended.wait()
 
     def __repr__(self) -> str:
-        return f"<Subchannel {self._name} {self.state.value}, {self.streams} streams, {len(self._queue)} waiting>"
+        return f"<Subchannel {self._name} {self.state.value}, {self.streams} streams, {self.waiting} waiting>"
+
+
+def queue_of(subchannel: Subchannel) -> StreamQueue:
+    """Return the part of a subchannel that balancers and pools work with."""
+    return subchannel._queue  # noqa: SLF001 - not public

@@ -192,7 +192,7 @@ class SignalWatch:
 
     def __init__(self, signals: Collection[signal.Signals]) -> None:
         try:
-            self._signals = frozenset(map(signal.Signals, signals))
+            self.signals = frozenset(map(signal.Signals, signals))
         except (TypeError, ValueError):
             raise invalid_argument("signals", signals, "signals, such as signal.SIGTERM") from None
         self._received: signal.Signals | None = None
@@ -205,7 +205,7 @@ class SignalWatch:
     def __enter__(self) -> Self:
         _watches.append(self)
         _set_wakeup_fd()
-        for number in self._signals:
+        for number in self.signals:
             # Only the first watch saves the previous handler: a second one would save ours.
             if number not in _before:
                 before = _before[number] = signal.signal(number, _on_signal)
@@ -229,8 +229,8 @@ class SignalWatch:
             return
         _watches.remove(self)
         _set_wakeup_fd(self)
-        for number in self._signals:
-            if not any(number in watch._signals for watch in _watches):  # noqa: SLF001 - same class
+        for number in self.signals:
+            if not any(number in watch.signals for watch in _watches):
                 before = _before.pop(number)
                 if signal.getsignal(number) is _on_signal:
                     signal.signal(number, signal.SIG_DFL if before is None else before)
@@ -249,7 +249,7 @@ class SignalWatch:
 
     def on_signal(self, number: signal.Signals) -> None:
         """Wake :meth:`wait`. Runs in a signal handler, where only a socket write can wake the event loop."""
-        if number in self._signals:
+        if number in self.signals:
             with suppress(OSError):
                 self._writer.send(bytes([number | _FROM_HANDLER]))
 

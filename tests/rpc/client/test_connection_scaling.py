@@ -213,8 +213,8 @@ async def test_shared_subchannel_has_the_largest_limit_of_its_channels():
             await first.wait_for_ready()
             async with Channel(target, subchannels=shared, balancing=RoundRobin(), settings=up_to(6)) as second:
                 await second.wait_for_ready()
-                assert (second.subchannel, first.subchannel._max_connections) == (first.subchannel, 6)
-            assert first.subchannel._max_connections == 4
+                assert (second.subchannel, first.subchannel._queue.max_connections) == (first.subchannel, 6)
+            assert first.subchannel._queue.max_connections == 4
 
 
 def scaling(requested):
@@ -226,14 +226,14 @@ def scaling(requested):
 )
 def test_service_config_sets_the_limit_up_to_a_cap(setting, requested, limit, caplog):
     channel = Channel(TARGET, settings=up_to(setting), service_config=scaling(requested))
-    assert (channel.subchannel._max_connections, caplog.records) == (limit, [])
+    assert (channel.subchannel._queue.max_connections, caplog.records) == (limit, [])
 
 
 @pytest.mark.parametrize(("cap", "requested", "limit"), [(None, 50, 10), (3, 50, 3), (30, 20, 20), (30, None, 1)])
 def test_grpcio_option_caps_what_the_service_config_requests(cap, requested, limit):
     options = [("grpc.service_config", scaling(requested))]
     options += [] if cap is None else [("grpc.max_connections_per_subchannel_cap", cap)]
-    assert channel_factory(TARGET, Security(), options, None, "")().subchannel._max_connections == limit
+    assert channel_factory(TARGET, Security(), options, None, "")().subchannel._queue.max_connections == limit
 
 
 @pytest.mark.parametrize("value", [0, -1, 1.5, True])

@@ -361,7 +361,7 @@ async def test_late_success_of_a_cancelled_hedge_attempt_counts_as_duplicate():
         await backend.answer(0, b"first")
         await until(lambda: channel.hedging.duplicates)
         assert counts(channel.hedging) == (1, 1, 1)
-        connection = channel.subchannel._current
+        connection = channel.subchannel.connection
         assert not connection.wire.state.awaited
         assert not len(connection.late_answers)
 
@@ -374,7 +374,7 @@ async def test_late_failure_of_a_cancelled_hedge_attempt_is_not_a_duplicate():
         await backend.answer(1, b"second")
         await outcome.wait()
         await backend.answer(0, failure(1))
-        await until(lambda: not len(channel.subchannel._current.late_answers))
+        await until(lambda: not len(channel.subchannel.connection.late_answers))
         assert counts(channel.hedging) == (1, 1, 0)
 
 

@@ -326,8 +326,8 @@ async def test_open_calls_of_a_closed_channel_are_not_retried():
                 await stub.unary(b"x")
 
         tasks.start_soon(call)
-        await until(lambda: channel.subchannel._connections and channel.subchannel._current is not None)
-        await until(lambda: channel.subchannel._current.open_streams)
+        await until(lambda: channel.subchannel._connections and channel.subchannel.connection is not None)
+        await until(lambda: channel.subchannel.connection.open_streams)
         channel.close()
         assert delays.asked == []
 

@@ -15,7 +15,7 @@ from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.load import LoadReader
 from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
 from orbit_net._rpc.client.response import outcome_of
-from orbit_net._rpc.client.subchannel import Subchannel
+from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net.errors import ConnectError
 from orbit_net.status import Status
 
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
     from orbit_net._rpc.client.dialer import Connectors, Route
     from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.client.stream_queue import StreamQueue
     from orbit_net._rpc.transport.stream import StreamOutcome
     from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport
 
@@ -54,6 +55,7 @@ class Backend:
         "key",
         "metrics",
         "name",
+        "queue",
         "record",
         "reported",
         "scope",
@@ -72,6 +74,7 @@ class Backend:
         self.endpoint = endpoint
         self.subchannel: Subchannel
         """Set right after construction, because taking it from the pool requires this backend's callback."""
+        self.queue: StreamQueue
         self.name = endpoint.name
         self.state = Connectivity.IDLE
         self.healthy: bool | None = True
@@ -280,6 +283,7 @@ class Backends:
             if backend is None:
                 backend = Backend(key, endpoint, self._on_connection, self._on_state)
                 backend.subchannel = self._pool.take(key, make, backend.on_connection)
+                backend.queue = queue_of(backend.subchannel)
             # The key excludes the weight, so a weight change keeps the connection.
             backend.endpoint = endpoint
             self._by_key[key] = backend

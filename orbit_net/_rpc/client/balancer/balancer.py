@@ -177,11 +177,8 @@ class StreamQueues:
 
     def hand(self, call: PendingCall, backend: Backend) -> None:
         """Start ``call`` on ``backend``, or queue it there if no stream is free."""
-        subchannel = backend.subchannel
-        current = subchannel.connection
-        # Do not overtake queued calls, which would starve under load.
-        if current is not None and not subchannel.waiting and current.can_open:
-            stream = call.begin(current)
+        if (connection := backend.queue.free()) is not None:
+            stream = call.begin(connection)
             if stream is not None and backend.watched:
                 stream.watcher = backend
             return
@@ -189,7 +186,7 @@ class StreamQueues:
         # there is no other backend.
         queued = QueuedCall(call, backend, self, wait_for_ready=self.final and call.wait_for_ready)
         self._by_call[call] = queued
-        subchannel.submit(queued)
+        backend.subchannel.submit(queued)
 
     def begun(self, queued: QueuedCall, connection: ClientConnection) -> TransportStream | None:
         """Start a queued call, for which a stream is now free."""
@@ -233,15 +230,10 @@ def _pick_untried(call: PendingCall, backend: Backend, picker: Picker[Backend]) 
     """Try to pick a backend that no other attempt of the call uses. Fall back to the last pick."""
     for _ in range(_HEDGE_PICKS):
         # Pick again instead of scanning the backends, so that weights apply to hedges too.
-        if not any(connection in call.tried for connection in backend.subchannel._usable_connections):  # noqa: SLF001
+        if not any(connection in call.tried for connection in backend.queue.connections):
             break
         backend = picker.pick(call) or backend
     return backend
-
-
-def _has_free_stream(backend: Backend) -> bool:
-    subchannel = backend.subchannel
-    return not subchannel.waiting and any(connection.can_open for connection in subchannel._usable_connections)  # noqa: SLF001
 
 
 _EAGER_REBUILD_LIMIT = 256
@@ -256,7 +248,7 @@ class Balancer:
     Resolution starts with the first call or :meth:`connect`; ``error`` holds its last failure. ``plan`` applies until
     the first result. ``configure`` then receives each result's service config, or None, and returns the new plan.
     ``context_for`` returns the context for internal calls on a subchannel. ``observer`` is called after each change of
-    ``state`` and must not block. ``_on_capacity`` is as for a subchannel, and must be set before the first resolution.
+    ``state`` and must not block. ``on_capacity`` is as for a stream queue, and must be set before the first resolution.
     """
 
     def __init__(
@@ -276,7 +268,7 @@ class Balancer:
     ) -> None:
         self.state = Connectivity.IDLE
         self.error: OrbitError | None = None
-        self._on_capacity: Callable[[], None] | None = None
+        self.on_capacity: Callable[[], None] | None = None
         self.plan = plan
         self.policy: Policy[Backend] = policy_for(plan.balancing, random)
         self._target = target
@@ -361,8 +353,8 @@ class Balancer:
         self._notify()
 
     def _notify(self) -> None:
-        if self._on_capacity is not None:
-            self._on_capacity()
+        if self.on_capacity is not None:
+            self.on_capacity()
 
     async def wait_idle(self) -> None:
         """Wait until the balancer's unshared connections have ended."""
@@ -401,7 +393,7 @@ class Balancer:
             backend = _pick_untried(call, backend, self)
         self._stream_queues.hand(call, backend)
 
-    def _offer(self, call: PendingCall) -> bool:
+    def offer(self, call: PendingCall) -> bool:
         """Start ``call`` if a stream is free for it. Return whether it was started.
 
         If the picked backend is full, another is used, unless the call's key determines the backend.
@@ -413,11 +405,11 @@ class Balancer:
             return False
         if call.tried and not self.policy.lazy:
             backend = _pick_untried(call, backend, self)
-        if not _has_free_stream(backend):
+        if backend.queue.free() is None:
             if self.policy.lazy:
                 backend.subchannel.connect()
                 return False
-            free = [other for other in self.backends.ready if _has_free_stream(other)]
+            free = [other for other in self.backends.ready if other.queue.free() is not None]
             if not free:
                 return False
             backend = min(free, key=lambda other: other.active)
@@ -596,8 +588,8 @@ class Balancer:
         for backend in dropped:
             self._release(backend)
         for backend in backends:
-            if self._on_capacity is not None:
-                backend.subchannel._on_capacity = self._on_capacity  # noqa: SLF001
+            if self.on_capacity is not None:
+                backend.queue.on_capacity = self.on_capacity
             if backend.state is Connectivity.IDLE and backend.subchannel.state is Connectivity.READY:
                 # Already connected by another channel or the previous policy, so no state change will start the health
                 # check.

@@ -9,6 +9,7 @@ import anyio
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
+from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.transport.credentials import Credentials, credentials_of
 from orbit_net.errors import ConfigurationError
 
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._rpc.client.subchannel import Subchannel
     from orbit_net._rpc.transport.tls import TlsConfig
 
 
@@ -104,7 +104,7 @@ class SubchannelPool(Openable):
         subchannel.observers = tuple(one for one in subchannel.observers if one != observer)
         del self._users[key][observer]
         if self._users[key]:
-            subchannel._set_max_connections(max(self._users[key].values()))  # noqa: SLF001
+            queue_of(subchannel).max_connections = max(self._users[key].values())
         else:
             del self._by_key[key], self._users[key]
             # Track it until it has drained, so that wait_idle() covers it.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.stream_shortage import StreamShortage
-from orbit_net._rpc.client.subchannel import Subchannel
+from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.client.transport import WrappedCall
 from orbit_net._rpc.transport.freeze import is_catching_up
 from orbit_net._rpc.transport.redaction import without_credentials
@@ -84,7 +84,7 @@ class CallQueue:
         if self.waiting.get(call) not in self._unparked:
             return None
         transports = [member.channel.transport for member in self._endpoint.usable()]
-        connections = [each for one in transports for sub in one.subchannels for each in sub._usable_connections]  # noqa: SLF001
+        connections = [each for one in transports for sub in one.subchannels for each in queue_of(sub).connections]
         full = [connection for connection in connections if not (connection.can_open or is_catching_up(connection))]
         error = next((one.last_error for one in transports if one.last_error is not None), None)
         limit = self._endpoint.context.config.max_connections_per_endpoint
@@ -134,13 +134,13 @@ class CallQueue:
     def _offer(self, waiter: _Waiter, connected: list[Member]) -> bool:
         for member in connected:
             waiter.member = member
-            if member.channel.transport._offer(waiter):  # noqa: SLF001
+            if member.streams.offer(waiter):
                 return True
         return False
 
     def _connect_more(self, members: list[Member], connected: list[Member]) -> None:
         """Connect as many members as the waiting calls need. One that is backing off counts, and is not replaced."""
-        if any(one._is_catching_up for member in connected for one in member.channel.transport.subchannels):  # noqa: SLF001
+        if any(queue_of(one).is_catching_up for member in connected for one in member.channel.transport.subchannels):
             return
         # A new connection probably has the same limit as the others.
         capacity = max(member.capacity() or 1 for member in connected)

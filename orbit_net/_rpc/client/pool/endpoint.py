@@ -18,6 +18,7 @@ from orbit_net._rpc.client.pool.breaker import CircuitBreaker
 from orbit_net._rpc.client.pool.call_queue import CallQueue
 from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
 from orbit_net._rpc.client.pool.traffic import EndpointTraffic
+from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.transport.redaction import without_credentials
 
@@ -68,10 +69,11 @@ class Member:
     still need this one, for its retry state or for a hedged attempt.
     """
 
-    __slots__ = ("active", "channel", "created", "pins", "scope", "tally")
+    __slots__ = ("active", "channel", "created", "pins", "scope", "streams", "tally")
 
     def __init__(self, channel: Channel, now: float) -> None:
         self.channel = channel
+        self.streams = queue_of(channel.transport) if isinstance(channel.transport, Subchannel) else channel.transport
         self.created = now
         self.tally = channel.tally = CallStats(now)
         self.active = self.pins = 0
@@ -211,9 +213,9 @@ class Endpoint:
         channel = context.make_channel(self.name)
         # A call may be created on one member and run on another, so its timers must outlive both.
         channel.context = replace(channel.context, timers=context.timers)
-        channel.transport._on_capacity = self.queue.serve  # noqa: SLF001
-        channel.attach(context.tasks)
         member = Member(channel, context.clock())
+        member.streams.on_capacity = self.queue.serve
+        channel.attach(context.tasks)
         self.members.append(member)
         start_shared(context.tasks, member.run)
         if observed.connections is not None:

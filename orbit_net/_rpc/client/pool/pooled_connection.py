@@ -91,7 +91,7 @@ class PooledCall:
             assert endpoint.breaker is not None
             if endpoint.breaker.state is BreakerState.HALF_OPEN:
                 endpoint.probes[self] = call
-        if endpoint.queue.waiting or not self.member.channel.transport._offer(call):  # noqa: SLF001
+        if endpoint.queue.waiting or not self.member.streams.offer(call):
             endpoint.queue.add(self, call)
 
     def withdraw(self, call: PendingCall) -> None:

@@ -10,6 +10,7 @@ from anyio.abc import SocketAttribute
 from anyio.streams.tls import TLSAttribute
 
 from orbit_net._rpc.client.connectivity import Connectivity
+from orbit_net._rpc.client.subchannel import queue_of
 from orbit_net._rpc.http2 import Counters
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress, parse_address
 from orbit_net._rpc.transport.connection import Connection
@@ -65,7 +66,7 @@ def subchannel_message(entry: SubchannelEntry, subchannel: Subchannel) -> v1.Sub
             calls_succeeded=_succeeded(counters, active),
             calls_failed=counters.failed + counters.refused,
             last_call_started_timestamp=_time(counters.opened_at),
-            max_connections_per_subchannel=subchannel._max_connections,  # noqa: SLF001 - not public
+            max_connections_per_subchannel=queue_of(subchannel).max_connections,
         ),
         socket_ref=[socket_ref(id_, connection) for id_, connection in connections],
     )

@@ -91,7 +91,7 @@ async def simulated(balancing, count):
     balancer._pool.attach(Nothing())
     balancer.on_resolution(Resolution(endpoints=endpoints(count)))
     for subchannel in balancer.subchannels:
-        subchannel._current = Open()
+        subchannel._queue.connections = (Open(),)
         subchannel.state = Connectivity.READY
     assert len(balancer.backends.ready) == count
     yield balancer
@@ -142,7 +142,7 @@ async def test_idle_subchannel_uses_less_than_2_kib():
 async def test_call_is_rejected_quickly_and_briefly_when_10000_backends_fail():
     async with simulated(RingHash(min_ring_size=1_024, max_ring_size=MANY), MANY) as balancer:
         for subchannel in balancer.subchannels:
-            subchannel._current = None
+            subchannel._queue.connections = ()
             subchannel.state = Connectivity.TRANSIENT_FAILURE
         assert balancer.state is Connectivity.TRANSIENT_FAILURE
         refused = []
@@ -172,7 +172,7 @@ def idle(balancing, count):
 
 def ready(subchannel):
     """Have a connection, or seem to."""
-    subchannel._current = Open()
+    subchannel._queue.connections = (Open(),)
     subchannel.state = Connectivity.READY
     subchannel._serve_queue()
 
@@ -194,7 +194,7 @@ async def test_thousands_of_queued_calls_each_start_once_as_backends_connect():
         assert 100 <= sum(call.begun for call in calls) < 3_000
         for number, subchannel in enumerate(connecting[100:200]):
             subchannel.state = Connectivity.TRANSIENT_FAILURE
-            subchannel._refuse_queued(ConnectError("gone"))
+            subchannel._queue.refuse(ConnectError("gone"))
             assert balancer.state is Connectivity.READY, number
         for subchannel in balancer.subchannels:
             if subchannel.state is Connectivity.CONNECTING:
@@ -209,7 +209,7 @@ async def test_thousands_of_queued_calls_each_start_once_as_backends_connect():
 async def test_ring_hash_pick_stays_fast_when_nearly_all_backends_fail():
     async with simulated(RingHash(max_ring_size=40_000), MANY) as balancer:
         for subchannel in balancer.subchannels[:-2]:
-            subchannel._current = None
+            subchannel._queue.connections = ()
             subchannel.state = Connectivity.TRANSIENT_FAILURE
         calls = [Call(b"user-%d" % number) for number in range(2_000)]
         balancer.submit(calls[0])
@@ -233,7 +233,7 @@ async def test_picks_stay_fast_while_thousands_of_backends_connect(balancing):
     assert within(watch.seconds, 5)
     lost = balancer.subchannels[::2]
     for subchannel in lost:
-        subchannel._current = None
+        subchannel._queue.connections = ()
         subchannel.state = Connectivity.IDLE
     calls = [Call(None) for _ in range(1_000)]
     for call in calls:
@@ -281,7 +281,7 @@ async def test_ten_thousand_calls_queued_for_streams_start_cheaply_in_fifo_order
     async with simulated(WAITING[name], 10) as balancer:
         servers = [Limited(10) for _ in balancer.subchannels]
         for subchannel, server in zip(balancer.subchannels, servers, strict=True):
-            subchannel._current = server
+            subchannel._queue.connections = (server,)
         begun, order = [], {server: [] for server in servers}
         calls = [Kept(number, begun) for number in range(MANY)]
         with Stopwatch() as watch:
@@ -306,7 +306,7 @@ async def test_ten_thousand_calls_queued_for_streams_start_cheaply_in_fifo_order
 async def test_withdrawing_one_of_10000_queued_calls_takes_under_20_microseconds():
     async with simulated(RoundRobin(), 10) as balancer:
         for subchannel in balancer.subchannels:
-            subchannel._current = Limited(0)
+            subchannel._queue.connections = (Limited(0),)
         calls = [Call(None) for _ in range(MANY)]
         for call in calls:
             balancer.submit(call)
