@@ -139,7 +139,8 @@ class Activation:
         self._cancel_result = INTERRUPTED
         self._work = LoneSignal()
         self._group: TaskGroup | None = None
-        self._interleaved = 0
+        self._interleaved: dict[anyio.CancelScope, InvocationFailure | None] = {}
+        """The scope of each re-entrant turn, and its result if it was cancelled."""
         self._actor: Any = None
         self._reported = False
         self._runner = new_runner(self)
@@ -149,7 +150,7 @@ class Activation:
     @property
     def size(self) -> int:
         """The number of queued turns and of running re-entrant ones."""
-        return len(self.mailbox.turns) + len(self.late) + self._interleaved
+        return len(self.mailbox.turns) + len(self.late) + len(self._interleaved)
 
     @property
     def is_quiet(self) -> bool:
@@ -620,16 +621,24 @@ class Activation:
         return waits
 
     def _start_reentrant(self, group: TaskGroup, turn: Turn) -> None:
-        self._interleaved += 1
+        scope = anyio.CancelScope()
+        self._interleaved[scope] = None
         self._touch()
         with free():
-            group.start_soon(self._run_reentrant, turn)
+            group.start_soon(self._run_reentrant, turn, scope)
+
+    def cancel_reentrant(self, failure: InvocationFailure) -> bool:
+        """Cancel the re-entrant turns, whose callers get ``failure``; return whether there were any."""
+        for scope in self._interleaved:
+            self._interleaved[scope] = failure
+            scope.cancel()
+        return bool(self._interleaved)
 
     def _touch(self) -> None:
         if self.quiet_since is not None:
             self.quiet_since = anyio.current_time()
 
-    async def _run_reentrant(self, turn: Turn) -> None:
+    async def _run_reentrant(self, turn: Turn, scope: anyio.CancelScope) -> None:
         result: InvocationResult | Failure | None = INTERRUPTED
         report, limit, method = _report(turn), self._settings.max_turn, turn.invocation.method
         work, ticket, now = None, None, 0.0
@@ -646,15 +655,18 @@ class Activation:
             elif method in self.actor_type.limits and not self._admit(turn, method, now):
                 result = OVERLOADED
             else:
-                with anyio.move_on_after(limit) as scope:
+                scope.deadline = now + (limit or inf)
+                with scope:
                     result = await (work := self._timed(method, self._runner.run_reentrant(turn)))
                 if self.is_lost():
                     result = INTERRUPTED
                 elif scope.cancelled_caught:
                     name = f"{self.reference}.{turn.invocation.method}"
-                    result = refusal(f"{name} was cancelled after running for more than {limit:g} s (actors.max_turn)")
+                    result = self._interleaved[scope] or refusal(
+                        f"{name} was cancelled after running for more than {limit:g} s (actors.max_turn)"
+                    )
         finally:
-            self._interleaved -= 1
+            del self._interleaved[scope]
             self._touch()
             if work is not None:
                 self._leave_limit(turn, method, now)

@@ -364,6 +364,11 @@ class ActorServer(Openable):
             if activation.cancel_turn(refusal(reason, LOST)):
                 text, extra = "%s.%s was cancelled after %.1f s: the node is shutting down", {"actor": str(reference)}
                 _log.warning(text, reference, method, age, extra=extra)
+        for reference, activation in self._activations.items():
+            reason = f"a re-entrant method of {reference} was cancelled: its node is shutting down"
+            if activation.cancel_reentrant(refusal(reason, LOST)):
+                text = "the re-entrant methods of %s were cancelled: the node is shutting down"
+                _log.warning(text, reference, extra={"actor": str(reference)})
         await self.drain()
 
     # --- invocations -----------------------------------------------------------------------------

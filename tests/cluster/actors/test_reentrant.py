@@ -7,7 +7,7 @@ import pytest
 
 from orbit_net._base.aio.gather import gather
 from orbit_net.actors import ActorSettings, reentrant, transactional
-from orbit_net.errors import InvocationFailed
+from orbit_net.errors import ConnectionLost, InvocationFailed
 from support.wallets import Wallet, nodes
 
 pytestmark = pytest.mark.anyio
@@ -40,6 +40,10 @@ class Curious(Wallet):
         await anyio.sleep(1)
 
     @reentrant
+    async def nap(self, seconds: int) -> None:
+        await anyio.sleep(seconds)
+
+    @reentrant
     async def cheat(self) -> None:
         self.state.balance += 1
 
@@ -61,6 +65,32 @@ async def test_deactivation_waits_for_reentrant_turns(virtual_time):
         actor = activation._actor
         await both.host.actors.drain()
     assert actor.log == ["woke", "deactivated"]
+
+
+async def test_eviction_cancels_reentrant_turns_after_the_grace_period(virtual_time):
+    async def poll():
+        with pytest.raises(ConnectionLost, match="shutting down"):
+            await both.client.actor(Plain).nap(20)
+
+    async with nodes(Plain) as both, anyio.create_task_group() as group:
+        group.start_soon(poll)
+        group.start_soon(both.client.actor(Plain).nap, 1)
+        await anyio.sleep(0.5)
+        [activation] = both.host.actors._activations.values()
+        actor = activation._actor
+        with anyio.fail_after(3):
+            await both.host.actors.evict(2)
+    assert actor.log == ["woke", "deactivated"]
+
+
+async def test_evicted_reentrant_turn_of_a_durable_actor_is_retried(virtual_time):
+    started = anyio.current_time()
+    async with nodes(Curious) as both, anyio.create_task_group() as group:
+        group.start_soon(both.client.actor(Curious).nap, 20)
+        await anyio.sleep(0.5)
+        with anyio.fail_after(3):
+            await both.host.actors.evict(2)
+    assert anyio.current_time() - started >= 22.5
 
 
 async def test_call_chain_may_return_to_a_reentrant_method_which_sees_saved_state(actor_cluster):
