@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 
 _CAPACITY: Final = attrgetter("capacity")
-_OPEN_STREAMS: Final = attrgetter("open_streams")
+_OPEN_STREAMS: Final[Callable[[ClientConnection], int]] = attrgetter("open_streams")
 _MAX_EARLY_GOAWAYS: Final = 3
 """Consecutive GOAWAYs on new connections that are retried without backoff.
 
