@@ -30,11 +30,12 @@ class SubchannelPool(Openable):
 
     Channels with the same pool use one connection per address if their connection settings and certificates match.
     Closing a channel does not interrupt its open calls; a connection that no channel uses is closed after its last
-    call. Enter the pool with ``async with`` before its channels.
+    call. Enter the pool with ``async with`` before its channels. A channel with the default policy, pick first,
+    keeps a connection of its own.
 
     Example::
 
-        async with SubchannelPool() as shared, Channel(target, subchannels=shared) as first: ...
+        async with SubchannelPool() as shared, Channel(target, balancing=RoundRobin(), subchannels=shared) as first: ...
     """
 
     def __init__(self) -> None:

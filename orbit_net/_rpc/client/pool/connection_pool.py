@@ -81,7 +81,8 @@ class ConnectionPool(Openable):
     Args:
         config: Limits, timeouts and retries.
         breaker: The policy of each endpoint's circuit breaker; None disables them.
-        balancing: The policy for an endpoint with several addresses. The default is pick first.
+        balancing: The policy for an endpoint with several addresses. The default is pick first. With another, limits
+            and statistics count one connection to each address together as one.
         codec: Encodes and decodes messages.
         tls: Enables TLS.
         interceptors: Client interceptors for all calls. See :mod:`orbit_net.interceptor`.
