@@ -161,7 +161,8 @@ class Servicers(BaseServicers):
         if handler is None:
             raise GRPCError(Status.UNIMPLEMENTED, NOT_FOUND)
         self._admit(call)
-        call._runner.is_unary = not (handler.request_streaming or handler.response_streaming)
+        if not (handler.request_streaming or handler.response_streaming):
+            call._runner.treat_as_unary()
         context = None
         try:
             # A single request is awaited here, so that a slow client holds no thread.

@@ -4,6 +4,7 @@ import dataclasses
 import importlib
 import inspect
 import re
+from enum import Enum
 from itertools import groupby
 from pathlib import Path
 
@@ -39,6 +40,8 @@ def default(key):
     if key.name == REQUIRED:
         return "required"
     match key.default:
+        case Enum():
+            return f'`"{key.default.name}"`'
         case None | () | {}:
             return ""
         case bool():

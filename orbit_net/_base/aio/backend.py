@@ -192,6 +192,7 @@ class EventLoop:
         "_running",
         "asyncio_task",
         "call_at",
+        "call_next",
         "call_soon",
         "clock",
         "current_task",
@@ -215,6 +216,8 @@ class EventLoop:
         """Schedules a callback outside any task and returns a cancellable handle. None on trio."""
         self.call_soon = loop_caller(loop)
         """Schedules a callback from any thread. Raises :class:`RuntimeError` once the loop has closed."""
+        self.call_next = getattr(loop, "call_soon", self.call_soon)
+        """Like ``call_soon``, but only from the loop's thread. That saves a system call on asyncio."""
         self.new_scope = type(anyio.CancelScope())
         self.new_wakeup = wakeups(loop)
         self.spawn = spawner(loop)

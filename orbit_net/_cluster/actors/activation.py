@@ -15,17 +15,16 @@ from orbit_net._base.aio.closing import working_task
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecycle
-from orbit_net._cluster.actors.caller_limit import CallerLimit
 from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
-from orbit_net._cluster.actors.leased_work import LeasedWork
 from orbit_net._cluster.actors.mailbox import OVERLOADED, Mailbox
 from orbit_net._cluster.actors.reply_to import BLOCKED, LOST
 from orbit_net._cluster.actors.runner import INTERRUPTED
 from orbit_net._cluster.model.message import REMIND
-from orbit_net._rpc.overload import Lane
-from orbit_net._rpc.pacer import Work, current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.overload.start_queue import Lane
+from orbit_net._rpc.overload.work import Work
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
@@ -39,7 +38,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.quarantine import Quarantine
     from orbit_net._cluster.actors.runner import Runner
     from orbit_net._cluster.actors.settings import ActorSettings
-    from orbit_net._rpc.overload import Ticket
+    from orbit_net._rpc.overload.start_queue import Ticket
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, InvocationResult
 
@@ -47,6 +46,7 @@ Result = TypeVar("Result")
 
 _log = logging.getLogger("orbit_net.messaging")
 
+_STARTED: Final = Lane.STARTED  # hot path: on Python 3.11, looking a member up on its enum is slow
 _LEASE: Final = "the node lost its lease before the method started"
 _BLOCKED: Final = InvocationFailure(BLOCKED, LOST)
 _BACKED_OFF: Final = Failure("the method is backed off, because it has blocked the event loop of its node", full=True)
@@ -160,7 +160,7 @@ class Activation:
     @property
     def is_held(self) -> bool:
         """Whether the running turn could continue, but waits for the pacer."""
-        return isinstance(self._current, LeasedWork) and self._current.is_held
+        return self._current is not None and self._current.is_held
 
     def sweep(self) -> None:
         """Drop queued turns whose callers have timed out or disconnected."""
@@ -459,25 +459,20 @@ class Activation:
         if self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
             turn.reply_to.answer(_BACKED_OFF)
             return
-        admitted, limit = now, self.actor_type.limits.get(method)
-        if limit is not None and not self._admit(turn, method, now):
-            turn.reply_to.answer(OVERLOADED)
-            return
         if not self._pacer.is_open():
             self.mailbox.turns.appendleft(turn)
-            try:
-                ticket = await self._pace_head(method)
-            finally:
-                if ticket is None and limit is not None:
-                    limit.withdraw(id(turn))
-            if ticket is None:
+            if (ticket := await self._pace_head(method)) is None:
                 return
             self.mailbox.turns.popleft()
             now = self.clock()
-        self._running[self], self._has_waited = (turn.invocation.method, now), False
+        self._has_waited = False
+        if (work := self._admit(turn, method, runner.run)) is None:
+            turn.reply_to.answer(OVERLOADED)
+            return
+        self._running[self] = turn.invocation.method, now
+        self._current = work
         result: InvocationResult | Failure | None = None
         report = None if observed.actors is None else _report(turn)
-        work = self._current = self._timed(method, runner.run(turn))
         try:
             result = await work
         except BaseException:
@@ -486,8 +481,8 @@ class Activation:
         finally:
             self._running.pop(self, None)
             self._current = None
-            self._leave_limit(turn, method, admitted)
-            if self._finish(work, method, ticket, failed=not isinstance(result, InvocationValue)):
+            _record(turn, work, ticket)
+            if self._has_cost_lease(work, method):
                 runner.back_off(work.blocked)
                 result = _BLOCKED if result is INTERRUPTED else result
             if result is not None:
@@ -536,7 +531,8 @@ class Activation:
             lane, self._has_waited = Lane.STARTED, False
         else:
             lane = Lane.BACKGROUND if turn.background or turn.invocation.method == REMIND else Lane.CALLS
-        return await self._pacer.wait(f"{self.actor_type.name}.{method}", turn.deadline, lane)
+        name = f"{self.actor_type.name}.{method}"
+        return await self._pacer.wait(name, turn.arrived, turn.timeout, lane, turn.source)
 
     async def _pace_head(self, method: str) -> Ticket | None:
         """Wait until the first queued turn may start. None means that it has left the mailbox instead.
@@ -566,38 +562,31 @@ class Activation:
 
     async def _pace_hook(self, name: str) -> None:
         if not self._pacer.is_open():
-            await self._pacer.wait(f"{self.actor_type.name}.{name}", None, Lane.STARTED)
+            await self._pacer.wait(f"{self.actor_type.name}.{name}", self.clock(), inf, Lane.STARTED)
 
     async def _run_hook(self, name: str, hook: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        work = self._timed(name, hook())
+        work = self._timed(name, hook(), None)
         try:
             result: Result = await work
         finally:
-            self._finish(work, name, None, failed=False)
+            self._has_cost_lease(work, name)
         return result
 
-    def _admit(self, turn: Turn, method: str, now: float) -> bool:
-        """Return whether the limit of a method that calls other actors lets a turn start. Nested calls always do."""
-        timeout = turn.deadline - turn.arrived if turn.calling_actor is None else inf
-        if self.actor_type.limits[method].admit(id(turn), now, timeout):
-            return True
-        self._pacer.report_shed(f"{self.actor_type.name}.{method}", "the actors that it calls are busy")
-        return False
+    def _admit(self, turn: Turn, method: str, run: Callable[[Turn], Coroutine[Any, Any, Any]]) -> Work | None:
+        """Return the work of a turn, or None if the limit of its method sheds it. A nested call is never limited."""
+        steps = run(turn)
+        work = self._timed(method, steps, turn.source)
+        is_limited = self._pacer.running_limits and turn.timeout < inf and turn.calling_actor is None
+        if is_limited and not work.admit(turn.timeout):
+            steps.close()
+            return None
+        return work
 
-    def _leave_limit(self, turn: Turn, method: str, started: float) -> None:
-        limits = self.actor_type.limits
-        if method not in limits:
-            if (chain := calling.get()) is None or not chain.has_called:
-                return
-            limits[method] = CallerLimit()
-        limits[method].finish(id(turn), started, self.clock(), turn.deadline - turn.arrived)
+    def _timed(self, method: str, call: Coroutine[Any, Any, Any], source: object) -> Work:
+        return Work(call, self._pacer, f"{self.actor_type.name}.{method}", _STARTED, source)
 
-    def _timed(self, method: str, call: Coroutine[Any, Any, Any]) -> Work:
-        return (Work if self.claim is None else LeasedWork)(call, self._pacer, f"{self.actor_type.name}.{method}")
-
-    def _finish(self, work: Work, method: str, ticket: Ticket | None, *, failed: bool) -> bool:
-        """Account for ended work. If it has cost the lease, back its method off and return True."""
-        work.finish(ticket, failed)
+    def _has_cost_lease(self, work: Work, method: str) -> bool:
+        """If work that has ended has cost the lease, back its method off and return True."""
         if not (work.blocked and self.is_lost()):
             return False
         seconds = self._quarantine.add(self.reference, method, work.blocked, self.clock())
@@ -641,7 +630,7 @@ class Activation:
     async def _run_reentrant(self, turn: Turn, scope: anyio.CancelScope) -> None:
         result: InvocationResult | Failure | None = INTERRUPTED
         report, limit, method = _report(turn), self._settings.max_turn, turn.invocation.method
-        work, ticket, now = None, None, 0.0
+        work, ticket = None, None
         working_task.set(anyio.get_current_task().id)
         try:
             if not self._pacer.is_open() and (ticket := await self._pace(turn, method)) is None:
@@ -652,12 +641,12 @@ class Activation:
                 result = INTERRUPTED
             elif self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
                 result = _BACKED_OFF
-            elif method in self.actor_type.limits and not self._admit(turn, method, now):
+            elif (work := self._admit(turn, method, self._runner.run_reentrant)) is None:
                 result = OVERLOADED
             else:
                 scope.deadline = now + (limit or inf)
                 with scope:
-                    result = await (work := self._timed(method, self._runner.run_reentrant(turn)))
+                    result = await work
                 if self.is_lost():
                     result = INTERRUPTED
                 elif scope.cancelled_caught:
@@ -669,8 +658,8 @@ class Activation:
             del self._interleaved[scope]
             self._touch()
             if work is not None:
-                self._leave_limit(turn, method, now)
-                if self._finish(work, method, ticket, failed=not isinstance(result, InvocationValue)):
+                _record(turn, work, ticket)
+                if self._has_cost_lease(work, method):
                     result = _BLOCKED
             if result is not None:
                 turn.reply_to.answer(result)
@@ -679,6 +668,16 @@ class Activation:
 
     def __repr__(self) -> str:
         return f"<Activation {self.reference} {self.phase.value}, {self.size} waiting>"
+
+
+def _record(turn: Turn, work: Work, ticket: Ticket | None) -> None:
+    """Report the timing of a turn to the overload rules, if it has waited anywhere."""
+    chain = calling.get()
+    nested = None if chain is None else chain.queued
+    if ticket is None and nested is None and work.limit is None and not work.lag:
+        return
+    if turn.timeout < inf:
+        work.finish(ticket, turn.arrived, turn.timeout, is_cancelled=False, nested=nested)
 
 
 def report_shed(turn: Turn) -> None:

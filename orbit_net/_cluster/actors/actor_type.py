@@ -16,7 +16,6 @@ from orbit_net.errors import ConfigurationError, InvocationFailed
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
-    from orbit_net._cluster.actors.caller_limit import CallerLimit
     from orbit_net.model import AddressableReference, Invocation
 
 Function = TypeVar("Function", bound="Callable[..., Any]")
@@ -261,8 +260,6 @@ class ActorType:
         self.make: Callable[[AddressableReference], Any] = actor_class if factory is None else factory
         self._methods = _methods_of(actor_class, local)
         self.invocable = frozenset(self._methods)
-        self.limits: dict[str, CallerLimit] = {}
-        """The limits of the methods that have called other actors."""
         self.has_on_activate = hasattr(actor_class, "on_activate")
         self.reentrant = marks_of(actor_class).reentrant
         if not self._methods:

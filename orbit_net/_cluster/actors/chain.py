@@ -43,7 +43,7 @@ class WaitChain:
     the turn ends, even for tasks that the turn started.
     """
 
-    __slots__ = ("asked", "claim", "has_called", "over", "reference")
+    __slots__ = ("asked", "claim", "over", "queued", "reference")
 
     def __init__(
         self, reference: AddressableReference, asked: Iterable[WaitingTurn], claim: ActorClaim | None = None
@@ -52,7 +52,9 @@ class WaitChain:
         self.asked = asked
         self.claim = claim
         """The activation's claim, if the directory has leases."""
-        self.over = self.has_called = False
+        self.over = False
+        self.queued: float | None = None
+        """The seconds for which its nested calls have waited behind other calls. None if it has made none."""
 
     def end(self) -> None:
         """Mark the turn or hook as finished."""

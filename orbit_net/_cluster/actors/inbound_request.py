@@ -28,7 +28,6 @@ class Received:
 
     __slots__ = (
         "_answered",
-        "_session",
         "_withdrawn",
         "allowance",
         "attempts",
@@ -36,13 +35,14 @@ class Received:
         "keeper",
         "lease",
         "message_id",
+        "session",
         "size",
         "source",
         "until",
     )
 
     def __init__(self, session: Session, message_id: int, attempts: int) -> None:
-        self._session = session
+        self.session = session
         self._answered = self._withdrawn = False
         self.message_id = message_id
         self.source: NodeId | None = None
@@ -57,16 +57,16 @@ class Received:
     @property
     def wanted(self) -> bool:
         """Whether the stream is open and the peer still waits for the response."""
-        return not (self._answered or self._session.over)
+        return not (self._answered or self.session.over)
 
     def answer(self, content: Content | None, source: NodeId | None = None) -> None:
         """Send the response, once. None releases the request without one."""
         if not self._answered:
             self._answered = True
-            self._session.answer(self, content, source)
+            self.session.answer(self, content, source)
         elif self._withdrawn:
             self._withdrawn = False
-            self._session.free(self)
+            self.session.free(self)
 
     def withdraw(self) -> bool:
         """Record that the peer has cancelled the request, and return whether it was pending. It must still be

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
+from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import emit_retry
 from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
@@ -27,6 +28,8 @@ from orbit_net._cluster.actors.reply_to import (
     TIMED_OUT,
 )
 from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.overload.start_queue import Lane
 from orbit_net.errors import (
     ConfigurationError,
     ConnectionLost,
@@ -51,9 +54,11 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.directory.lookup import Lookup
-    from orbit_net.model import Invocation, NodeId, Target
+    from orbit_net.model import AddressableReference, Invocation, NodeId, Target
 
 
+_MAX_CALLEES: Final = 1_024
+"""The called actors whose last response is recorded. One with a queue responds often, and so is never evicted."""
 _DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
     SAVE_FAILED: SaveFailed,
     STALE: SaveFailed,
@@ -83,6 +88,7 @@ class Invoker:
         self._random = random
         self._here = here
         self._deadlocks = deadlocks
+        self._nested_ends: BoundedDict[AddressableReference, float] = BoundedDict(_MAX_CALLEES)
         self.reentrant: set[tuple[str, str]] = set()
         """The known re-entrant methods, as actor type and method name."""
         self._running = False
@@ -118,9 +124,9 @@ class Invoker:
         until = _sooner(now + (self.settings.timeout if timeout is None else timeout), inherited_deadline.get())
         caller, wait = calling.get(), None
         if caller is not None:
-            caller.has_called = True
             _check_chain(invocation, caller, self.reentrant)
             wait = self._deadlocks.add(caller, invocation.reference, now)
+        began = now
         attempts, lost_nodes, blocked, may_have_run = 0, 0, 0, False
         refused_in = 0.0  # seconds that the last overload rejection took
         last: OrbitError | None = None
@@ -170,6 +176,23 @@ class Invoker:
             last = outcome = None  # break the reference cycle through the error's traceback
             if wait is not None:
                 self._deadlocks.remove(wait)
+            if caller is not None:
+                caller.queued = (caller.queued or 0.0) + self._time_in_queue(invocation, began)
+
+    def _time_in_queue(self, invocation: Invocation, began: float) -> float:
+        """Return how long a nested call, which ends now, has waited behind other calls.
+
+        Its latency is no evidence of that, and the response does not say. This node can measure two queues itself.
+        """
+        now, reference = self._links.timers.now(), invocation.reference
+        # Nested calls wait for this event loop. Nodes that share their actors share such overload too.
+        for_loop = min(now - began, current_pacer().delay(now, Lane.STARTED))
+        if (reference.addressable_type, invocation.method) in self.reentrant:
+            return for_loop
+        # An actor runs one call at a time, so this call started after the previous one had ended.
+        previous_end = self._nested_ends.get(reference, began)
+        self._nested_ends[reference] = now
+        return max(for_loop, previous_end - began)
 
     async def _pause(self, invocation: Invocation, attempts: int, until: float, reason: OrbitError) -> None:
         """Back off before a retry, at most until the deadline."""

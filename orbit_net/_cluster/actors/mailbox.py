@@ -6,10 +6,10 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_net._cluster.actors.inbound_request import dropped
+from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
 from orbit_net._cluster.actors.reply_to import SHED
-from orbit_net._rpc.overload import has_timed_out
+from orbit_net._rpc.overload.limits import Outcome, WaitLimit, has_timed_out, kind_of
 from orbit_net.model import Failure
 
 if TYPE_CHECKING:
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.chain import WaitChain
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._rpc.overload.limits import Kind
     from orbit_net.model import AddressableReference, Invocation, InvocationFailure
 
 
 _LATE: Final = Failure("the caller's deadline expired before the method started")
 OVERLOADED: Final = Failure(SHED, full=True)
-_SAMPLES: Final = 8
 
 
 class Turn(NamedTuple):
@@ -38,6 +38,16 @@ class Turn(NamedTuple):
     def deadline(self) -> float:
         """The caller's deadline. A user's ``ReplyTo`` need not have one."""
         return getattr(self.reply_to, "until", math.inf)
+
+    @property
+    def timeout(self) -> float:
+        """The seconds from its arrival to the caller's deadline."""
+        return self.deadline - self.arrived
+
+    @property
+    def source(self) -> object:
+        """The stream on which it arrived, or None for a call of this node."""
+        return self.reply_to.session if isinstance(self.reply_to, Received) else None
 
     @property
     def callers(self) -> tuple[AddressableReference, ...]:
@@ -56,66 +66,47 @@ class Turn(NamedTuple):
         return next(iter(self.callers), None) if caller is None else caller.reference
 
 
-class Overload:
-    """The state of a mailbox in which invocations with up to this ``timeout`` have recently expired or been shed."""
-
-    __slots__ = ("intervals", "missed_at", "taken_at", "timeout")
-
-    def __init__(self) -> None:
-        self.timeout = self.missed_at = 0.0
-        self.taken_at: float | None = None
-        self.intervals: deque[float] = deque(maxlen=_SAMPLES)
-
-    def sheds(self, turn: Turn, behind: deque[Turn], now: float) -> bool:
-        """Return whether a turn cannot finish, or has little time left while not all behind it can finish."""
-        if not behind or len(self.intervals) < 3:
-            return False
-        pace = (sum(self.intervals) - max(self.intervals)) / (len(self.intervals) - 1)  # one stall is not the pace
-        left = turn.deadline - now
-        if left < pace:
-            return True
-        if left > self.timeout / 2:
-            return False
-        # The newest may have no deadline, or be a retry with a short one.
-        horizon = min(max(behind[-1].deadline - now, left), self.timeout)
-        return (len(behind) + 1) * pace > horizon
-
-
 class Mailbox:
     """A FIFO queue. ``on_shed`` is called for each invocation that expires in it or is shed.
 
-    Under sustained overload the oldest invocation has almost no time left, so every response would be late. Once one
-    has expired, the mailbox therefore sheds from its head.
+    Under sustained overload the oldest invocation has almost no time left, so every response would be late. Once
+    invocations keep expiring, a :class:`WaitLimit` therefore sheds from the head, until the mailbox is empty.
     """
 
-    __slots__ = ("_on_shed", "_overload", "turns")
+    __slots__ = ("_limits", "_on_shed", "_taken", "turns")
 
     def __init__(self, on_shed: Callable[[Turn], None]) -> None:
         self.turns: deque[Turn] = deque()
         """The queued invocations in arrival order."""
         self._on_shed = on_shed
-        self._overload: Overload | None = None
+        self._limits: dict[Kind, WaitLimit] | None = None
+        """None unless an invocation has expired since the mailbox was last empty."""
+        self._taken: tuple[Turn, float] | None = None
+        """While there are limits: the running invocation, and the time at which it was taken."""
 
     def take(self, now: float) -> Turn | None:
-        """Return the next invocation to run, or None."""
-        turns, overload = self.turns, self._overload
-        if overload is not None:
-            if now - overload.missed_at > 3 * overload.timeout:
-                overload = self._overload = None
-            elif overload.taken_at is not None:
-                overload.intervals.append(now - overload.taken_at)
-                overload.taken_at = None
+        """Return the next invocation to run, or None. The previous one has ended."""
+        if self._taken is not None:
+            turn, taken_at = self._taken
+            self._taken = None
+            self._record(turn, now, Outcome(now - turn.arrived, taken_at - turn.arrived, turn.timeout))
+        turns = self.turns
         while turns:
             turn = turns.popleft()
             if not self.is_due(turn, now):
+                # Only here, not in sweep(): calls that expire behind one slow turn then count as a single miss.
+                waited = now - turn.arrived
+                self._record(turn, now, Outcome(waited, waited, turn.timeout, is_cancelled=True))
                 continue
-            if overload is None:
+            if self._limits is None:
                 return turn
-            if not overload.sheds(turn, turns, now):
-                overload.taken_at = now
+            limit = self._limits.get(_kind(turn))
+            if limit is None or now - turn.arrived <= limit.seconds(now):
+                self._taken = turn, now
                 return turn
-            self._note_miss(turn, now)
+            self._on_shed(turn)
             turn.reply_to.answer(OVERLOADED)
+        self._limits = None
         return None
 
     def sweep(self, now: float) -> None:
@@ -131,19 +122,19 @@ class Mailbox:
             return False
         if now < getattr(turn.reply_to, "until", math.inf):  # faster than turn.deadline
             return True
-        self._note_miss(turn, now)
+        self._on_shed(turn)
         turn.reply_to.answer(_LATE)
         return False
 
     def _drop(self, turn: Turn, now: float) -> None:
-        if has_timed_out(now - turn.arrived, turn.deadline - turn.arrived):
-            self._note_miss(turn, now)
+        if has_timed_out(now - turn.arrived, turn.timeout):
+            self._on_shed(turn)
         dropped(turn.reply_to)
 
-    def _note_miss(self, turn: Turn, now: float) -> None:
-        overload = self._overload = self._overload or Overload()
-        overload.timeout, overload.missed_at = max(overload.timeout, turn.deadline - turn.arrived), now
-        self._on_shed(turn)
+    def _record(self, turn: Turn, now: float, outcome: Outcome) -> None:
+        if self._limits is None:
+            self._limits = {}
+        self._limits.setdefault(_kind(turn), WaitLimit()).record(now, outcome)
 
     def let_go(self, now: float) -> None:
         """Drop all abandoned invocations."""
@@ -158,3 +149,8 @@ class Mailbox:
         """Fail all queued invocations with ``answer``."""
         while self.turns:
             self.turns.popleft().reply_to.answer(answer)
+
+
+def _kind(turn: Turn) -> Kind:
+    """Return the invocations that share evidence. All methods of an actor wait in the same queue."""
+    return kind_of("", turn.timeout)

@@ -14,7 +14,7 @@ from orbit_net._base.validation import capable
 from orbit_net._cluster.auth.member_gate import MemberGate, is_member
 from orbit_net._rpc.interceptors.authentication import caller_identity
 from orbit_net._rpc.interceptors.bearer import BearerToken
-from orbit_net._rpc.overload import is_essential
+from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.status import Status

@@ -16,6 +16,7 @@ from orbit_net._cluster.node.kinds import (
     HostPort,
     Span,
     SpanRange,
+    StatusName,
     Table,
     is_secret,
 )
@@ -28,6 +29,7 @@ from orbit_net._cluster.node.sections import (
     TelemetrySettings,
     WebSection,
 )
+from orbit_net._rpc.overload.shedding import SHED_STATUSES
 from orbit_net.client import TransportConfig
 from orbit_net.messaging import ActorSettings
 from orbit_net.server import ServerSettings
@@ -98,6 +100,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "hide_methods": (Flag(), "run interceptors for calls to unknown methods too"),
         "cancellation": (Choice(("once", "anyio")), "on asyncio, cancel a handler once, or at every await as anyio"),
         "cleanup_timeout": (_TIME, "time for the cleanup of a handler that was cancelled once"),
+        "overload_status": (StatusName(SHED_STATUSES), "status of a gRPC call that is shed"),
     },
     "transport": {
         "max_connections_per_endpoint": (Count(), "maximum connections to one other node"),

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from fractions import Fraction
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.system import WINDOWS
 from orbit_net._base.validation import shown
@@ -20,6 +20,9 @@ from orbit_net._rpc.server.web.patches import parse_patch
 from orbit_net._rpc.transport.address import TcpAddress
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import parse_address
+
+if TYPE_CHECKING:
+    from orbit_net.status import Status
 
 _log = logging.getLogger("orbit_net.node")
 
@@ -252,6 +255,29 @@ class Choice:
         if word not in self.words:
             raise WrongValue(value, self.allowed)
         return word
+
+    def parse(self, text: str) -> str:
+        """Return the text without surrounding white space."""
+        return text.strip()
+
+
+@dataclass(frozen=True, slots=True)
+class StatusName:
+    """The name of one of several gRPC statuses."""
+
+    statuses: tuple[Status, ...]
+
+    @property
+    def allowed(self) -> str:
+        """A description of the valid values."""
+        return " or ".join(repr(status.name) for status in self.statuses)
+
+    def read(self, value: Any) -> Status:
+        """Return the status, whose name may be given in any case."""
+        for status in self.statuses:
+            if value is status or (isinstance(value, str) and value.upper() == status.name):
+                return status
+        raise WrongValue(value, self.allowed)
 
     def parse(self, text: str) -> str:
         """Return the text without surrounding white space."""

@@ -9,7 +9,7 @@ import orbit_net
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net._cluster.node.schemas import schema_warnings, schemas_of
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.observe import BreakerStateChanged, Observation, SubchannelChanged, observe
 from orbit_net.proto.orbit.node import (
     ActorReport,

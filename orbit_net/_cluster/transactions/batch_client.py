@@ -27,9 +27,9 @@ from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Co
 from orbit_net._cluster.transactions.response import delivery_of
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery, after_retries
+from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.deadline import detached
-from orbit_net._rpc.overload import Burst
 from orbit_net.errors import ConnectionLost, DecodeError, NetworkError, OrbitError, RpcError
 from orbit_net.proto.orbit.transactions import ExchangeRequestProto, ExchangeRequestsProto
 from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub

@@ -22,8 +22,8 @@ from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Vote, VoteKind
 from orbit_net._cluster.transactions.participants import DurableParticipants
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
+from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.deadline import inherited_deadline
-from orbit_net._rpc.overload import Burst
 from orbit_net.errors import OrbitError
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageRequest,

@@ -40,7 +40,7 @@ from orbit_net._rpc.client.retry.budget import ReplayBuffer
 from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_pushback
 from orbit_net._rpc.client.transport import NO_SOURCE
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
-from orbit_net._rpc.overload import SHED
+from orbit_net._rpc.overload.shedding import SHED
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -15,18 +16,19 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, whole
-from orbit_net._rpc.interceptors.adaptive_limit import AdaptiveLimit
-from orbit_net._rpc.overload import SHED, has_timed_out, is_essential
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.adaptive_limit import AdaptiveLimit
+from orbit_net._rpc.overload.limits import has_timed_out, kind_of
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.overload.shedding import SHED, SHED_STATUSES, is_essential
+from orbit_net._rpc.overload.start_queue import MAX_KINDS
+from orbit_net._rpc.server.call import ServerStream
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._base.aio.backend import EventLoop
-    from orbit_net._rpc.server.call import ServerStream
+    from orbit_net._rpc.overload.limits import Kind
 
-
-_ALLOWED: Final = (Status.RESOURCE_EXHAUSTED, Status.UNAVAILABLE)
 
 _counting: Final = fork_safe_lock()
 """Held while slots and queues change. One for all limits, so that they can be pickled for worker processes."""
@@ -37,13 +39,14 @@ class ConcurrencyLimit:
     """A load-shedding server interceptor: runs at most ``limit`` calls, queues ``queue`` more, and rejects the rest.
 
     A rejected call fails immediately with ``status``: RESOURCE_EXHAUSTED, or UNAVAILABLE to make clients retry
-    elsewhere. The queue is FIFO; a call leaves it when it is cancelled or its deadline passes. Several servers can
-    share one limit, also in different threads. For monitoring, ``active`` and ``waiting`` count the running and queued
-    calls, and ``shed`` all calls rejected so far.
+    elsewhere. Either carries a ``RetryInfo``. The queue is FIFO; a call leaves it when it is cancelled or its deadline
+    passes. Several servers can share one limit, also in different threads. For monitoring, ``active`` and ``waiting``
+    count the running and queued calls, and ``shed`` all calls rejected so far.
 
-    Without ``limit``, each unary method gets a limit of its own while its latency rises with its concurrency. That
-    keeps the latency at about half of the callers' timeout. Streams are then not limited, there is no queue, and the
-    attribute ``limit`` is 0.
+    Without ``limit``, a unary method gets a limit of its own once all its calls have become slow and some have missed
+    their deadlines. It keeps that limit only if the latency falls. A call without a deadline counts as late after 1 s
+    plus three times the method's usual latency. Streams are then not limited, there is no queue, and the attribute
+    ``limit`` is 0.
 
     Health checks, reflection, channelz, load reports and the services of a cluster are never counted or rejected.
 
@@ -53,11 +56,11 @@ class ConcurrencyLimit:
     def __init__(self, limit: int | None = None, *, queue: int = 0, status: Status = Status.RESOURCE_EXHAUSTED) -> None:
         whole("ConcurrencyLimit.limit", limit, 1, optional=True)
         whole("ConcurrencyLimit.queue", queue, 0)
-        if status not in _ALLOWED:
+        if status not in SHED_STATUSES:
             raise invalid_argument("ConcurrencyLimit.status", status, "RESOURCE_EXHAUSTED or UNAVAILABLE")
         if limit is None and queue:
             raise invalid_argument("ConcurrencyLimit.queue", queue, "0 unless a limit is given")
-        self._methods: BoundedDict[str, AdaptiveLimit] | None = BoundedDict(1_024) if limit is None else None
+        self._methods: BoundedDict[Kind, AdaptiveLimit] | None = BoundedDict(MAX_KINDS) if limit is None else None
         self.limit = limit or 0
         self.queue = queue
         self.active = 0
@@ -74,10 +77,10 @@ class ConcurrencyLimit:
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
     ) -> None:
         """Run the call once fewer than ``limit`` calls are running, or reject it if the queue is full."""
-        if is_essential(method := getattr(call, "method", "")):
+        if is_essential(getattr(call, "method", "")):
             await proceed(call)
         elif self._methods is None:
-            await self._enter(method)
+            await self._enter(call)
             try:
                 await proceed(call)
             finally:
@@ -89,35 +92,39 @@ class ConcurrencyLimit:
 
     async def _run_adaptively(
         self,
-        methods: BoundedDict[str, AdaptiveLimit],
+        methods: BoundedDict[Kind, AdaptiveLimit],
         call: ServerStream[Any, Any],
         proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]],
     ) -> None:
-        began, deadline = stopwatch.now(), call.deadline
-        timeout = None if deadline is None else deadline.time_remaining()
+        clock = stopwatch.now  # not an event loop's clock: the servers of several loops may share this limit
+        began, deadline = clock(), call.deadline
+        timeout = inf if deadline is None else deadline.time_remaining()
+        kind = kind_of(call.method, timeout)
+        connection = call._stream.connection.writer  # noqa: SLF001
         with _counting:
-            limit = methods[call.method] = methods.get(call.method) or AdaptiveLimit()
-            if not (concurrency := limit.enter(began)):
-                raise self._rejection(call.method, f"{SHED} (ConcurrencyLimit)")
+            limit = methods[kind] = methods.get(kind) or AdaptiveLimit()
+            concurrency = limit.enter(call, connection, began, timeout)
+            if not concurrency:
+                raise self._rejection(call, f"{SHED} (ConcurrencyLimit)")
             self.active += 1
         try:
             await proceed(call)
         finally:
-            now = stopwatch.now()
+            now = clock()
             with _counting:
                 self.active -= 1
-                limit.active -= 1
-                if not call.cancelled:
-                    limit.record(now, now - began, concurrency, timeout)
-                elif timeout is not None and has_timed_out(now - began, timeout):
-                    limit.record(now, timeout, concurrency, timeout)
+                limit.leave(call)
+                if not call.cancelled or has_timed_out(now - began, timeout):
+                    limit.observe(now, now - began, concurrency, timeout, is_cancelled=call.cancelled)
 
-    def _rejection(self, method: str, message: str) -> GRPCError:
+    def _rejection(self, call: object, message: str) -> GRPCError:
         self.shed += 1
-        current_pacer().report_shed(method, "its ConcurrencyLimit is reached")
-        return GRPCError(self._status, message)
+        current_pacer().report_shed(getattr(call, "method", ""), "its ConcurrencyLimit is reached")
+        if isinstance(call, ServerStream):
+            return call._shed_error(message, self._status)  # noqa: SLF001
+        return GRPCError(self._status, message)  # a test has passed a stand-in
 
-    async def _enter(self, method: str) -> None:
+    async def _enter(self, call: ServerStream[Any, Any]) -> None:
         with _counting:
             if self.active < self.limit:
                 self.active += 1
@@ -125,7 +132,7 @@ class ConcurrencyLimit:
             # Shed early: an unbounded queue would make every call late under overload.
             if len(self._queue) >= self.queue:
                 raise self._rejection(
-                    method, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
+                    call, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
                 )
             turn = anyio.Event()
             waiter = current_backend(), turn

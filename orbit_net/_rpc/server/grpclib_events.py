@@ -29,6 +29,15 @@ class ServerEvents(BuiltInInterceptor):
         super().__init__(_DispatchServerEvents())
         self._codec = codec
 
+    @property
+    def has_standard_details(self) -> bool:
+        """Whether status details are a ``google.rpc.Status``. The clients of a custom codec could not read one."""
+        from grpclib.encoding.proto import ProtoStatusDetailsCodec  # noqa: PLC0415 - only needed under overload
+
+        from orbit_net._rpc.details import StatusDetailsCodec  # noqa: PLC0415 - loads the google.rpc messages
+
+        return self._codec is None or isinstance(self._codec, StatusDetailsCodec | ProtoStatusDetailsCodec)
+
     async def dispatch_request(self, call: Any, handler: Any, content_type: str) -> tuple[Metadata, Any]:
         """Dispatch ``RecvRequest`` for a ``ServerStream``, and return the metadata and the handler to use."""
         metadata, handler = await self.dispatch.recv_request(

@@ -11,7 +11,7 @@ import anyio
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import TaskOwner

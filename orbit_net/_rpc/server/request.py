@@ -15,7 +15,7 @@ from orbit_net._rpc.http2.compression import accepted_by
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import check_binary, decode_metadata
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
-from orbit_net._rpc.overload import is_essential
+from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net._rpc.server.runner import run_routed
 from orbit_net.status import Status
 

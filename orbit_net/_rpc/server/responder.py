@@ -20,6 +20,7 @@ from orbit_net._rpc.http2 import compression as codings
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net._rpc.interceptor import Hooked
+from orbit_net._rpc.overload.shedding import SHED, retry_details
 from orbit_net._rpc.server.offers import Offer, ResponseSenders, snapshot
 from orbit_net._rpc.server.response import (
     NO_FIELDS,
@@ -79,6 +80,8 @@ class Responder(Hooked, Generic[Reply]):
     _variables: Context | None = None
     """The handler's context, for the hooks of offered messages."""
     _status: tuple[Status, str | None] | None = None
+    _shed_as: tuple[Status, str] | None = None
+    """The status and message with which the call was shed. If it ends with them, it gets a ``RetryInfo``."""
     _load: OrcaLoadReport | None = None
     _server_load: Load | None = None
 
@@ -375,6 +378,8 @@ class Responder(Hooked, Generic[Reply]):
             # truncated if necessary.
             if status is not _OK:
                 self._stream.count_refusal()
+            if details is None and self._shed_as == (status, message) and self._hooks.built_in.has_standard_details:
+                details = retry_details(status, message)
             template = NO_FIELDS if self._headers_sent else self._context.headers[None]
             lost = conclude(self._stream, template, status, message, details, extra)
             if lost is not None:
@@ -506,6 +511,13 @@ class Responder(Hooked, Generic[Reply]):
         """Log a handler's exception after the end of its call, unless it is a cancellation or reports that end."""
         if not is_silent(error, GRPCError, LocalProtocolError):
             _log.error("the handler of %s failed after its call had ended", self.method, exc_info=error)
+
+    def _shed_error(self, message: str = SHED, status: Status = Status.RESOURCE_EXHAUSTED) -> GRPCError:
+        """Return the error of a call that is refused because of overload, before it was executed."""
+        if status is Status.RESOURCE_EXHAUSTED:
+            status = self._context.settings.overload_status
+        self._shed_as = status, message
+        return GRPCError(status, message)
 
     def _try_trailers(
         self, status: Status, message: str | None, details: bytes | None = None, extra: Sequence[Field] = ()

@@ -8,6 +8,7 @@ import operator
 from contextvars import ContextVar, copy_context
 from functools import partial
 from inspect import isawaitable
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import anyio
@@ -17,23 +18,27 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import stopwatch
+from orbit_net._rpc.burst import BUDGET
 from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.deadline import Steps, inherited_deadline
-from orbit_net._rpc.overload import BUDGET, SHED
-from orbit_net._rpc.pacer import Work, current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.overload.start_queue import Lane
+from orbit_net._rpc.overload.work import Work
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._rpc.overload import Ticket
-    from orbit_net._rpc.pacer import Pacer
+    from orbit_net._rpc.overload.pacer import Pacer
+    from orbit_net._rpc.overload.start_queue import Ticket
     from orbit_net._rpc.server.call import ServerStream
 
     Call: TypeAlias = ServerStream[Any, Any]
 
 _log: Final = logging.getLogger("orbit_net.server")
+
+_CALLS: Final = Lane.CALLS  # hot path: on Python 3.11, looking a member up on its enum is slow
 
 current: Final[ContextVar[Call]] = ContextVar("orbit_net_call")
 
@@ -48,7 +53,6 @@ class HandlerRunner:
         task: The asyncio or trio task, while the handler runs.
         inner_task: The ID of the task in which the interceptors have called the handler.
         cleanup_timeout: If set, the handler is cancelled once with this timeout, whatever the server's settings.
-        is_unary: Set by an adapter that serves a unary method as a stream.
     """
 
     # Class-level defaults: a constructor would add a function call to every RPC.
@@ -56,35 +60,48 @@ class HandlerRunner:
     scope: anyio.CancelScope | None = None
     task: Any = None
     cleanup_timeout: float | None = None
-    handled = is_unary = False
+    handled = False
     inner_task = 0
     _steps: Steps | None = None
     _work: Work | None = None
     _ticket: Ticket | None = None
     _cancellation: Cancellation | None = None
 
+    @property
+    def is_sheddable(self) -> bool:
+        """Whether the running call is unary, and not of an essential service."""
+        return self._work is not None and self._work.lane is not None
+
+    def treat_as_unary(self) -> None:
+        """Pace the running call like a unary one. For an adapter that serves such a method as a stream."""
+        if self._work is not None:
+            self._work.lane = _CALLS
+
     async def wait(self, call: Call, pacer: Pacer) -> bool:
         """Wait until the handler may start. Return False if the call has ended instead."""
         if not call._head.is_essential:
-            self._ticket = await pacer.wait(call.method, call._deadline)
+            self._ticket = await _wait_for_pacer(call, pacer)
             if self._ticket is None:
-                if _has_expired(call):
-                    call.expire()
-                call._try_trailers(Status.RESOURCE_EXHAUSTED, SHED)
+                _shed(call)
         return not call._finished
 
     async def wait_with_request(self, call: Call) -> None:
         """Pass the pacer again, because the only request came after the handler started. Raises if it is shed."""
-        pacer, is_shed = current_pacer(), False
-        if self._work is not None and not pacer.is_open():
-            self._ticket = await pacer.wait(call.method, call._deadline)
+        pacer, work = current_pacer(), self._work
+        is_shed = False
+        if work is not None and not pacer.is_open():
+            lane, work.lane = work.lane, None  # the steps of this wait must not queue a second time
+            try:
+                self._ticket = await _wait_for_pacer(call, pacer)
+            finally:
+                work.lane = lane
             is_shed = self._ticket is None
         if _has_expired(call):
             raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
         if is_shed:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, SHED)
-        if self._work is not None:
-            self._work.restart()
+            raise call._shed_error()
+        if work is not None:
+            work.restart()
 
     def is_over_budget(self) -> bool:
         """Return whether the handler is running, and has held the event loop long enough to yield it."""
@@ -98,7 +115,12 @@ class HandlerRunner:
         if call._head.is_essential:
             self._steps = Steps(run_call(call), writer.cork, writer.uncork, step)
         else:
-            self._steps = self._work = Work(run_call(call), pacer, call._head.path, writer.cork, writer.uncork, step)
+            lane = None if call._client_streaming or call._server_streaming else _CALLS
+            self._steps = self._work = Work(
+                run_call(call), pacer, call._head.path, lane, writer, writer.cork, writer.uncork, step
+            )
+            if pacer.running_limits and call._deadline is not None and not self._work.admit(_timeout_of(call)):
+                _shed(call)
         return self._steps
 
     def cancel(self, call: Call) -> None:
@@ -108,6 +130,8 @@ class HandlerRunner:
         if scope is None or self._cancellation is not None:
             return
         once = hasattr(self.task, "uncancel") and (settings.cancellation == "once" or self.cleanup_timeout is not None)
+        if once and self._work is not None:
+            self._work.abandon()
         # An adapter may have replaced the scope with a cancellation of its own.
         if once and self._steps is not None and outer is not None and isinstance(scope, anyio.CancelScope):
             seconds = settings.cleanup_timeout if self.cleanup_timeout is None else self.cleanup_timeout
@@ -124,8 +148,13 @@ class HandlerRunner:
             self._cancellation.end()
             self._cancellation = None
         call.close()
-        if work is not None and (not (call._client_streaming or call._server_streaming) or self.is_unary):
-            work.finish(self._ticket, call.cancelled or not call._sent)
+        if work is None or call._deadline is None or work.lane is None:
+            return
+        if call._shed_as is not None:
+            work.release()
+        elif self._ticket is not None or work.lag or work.limit is not None:
+            timeout = _timeout_of(call)
+            work.finish(self._ticket, call._deadline - timeout, timeout, is_cancelled=not call._sent)
 
 
 async def run_call(call: Call) -> None:
@@ -137,6 +166,8 @@ async def run_call(call: Call) -> None:
     if call._deadline is not None:
         if _has_expired(call):
             call.expire()
+            return
+        if call._trailers_sent:  # it was shed
             return
         inherited_deadline.set(call._deadline)
     if call._arrival is not None:
@@ -200,6 +231,27 @@ async def run_routed(call: Call) -> bool:
         await call._open_response("the handler was called")
     await handler.func(call)
     return True
+
+
+def _timeout_of(call: Call) -> float:
+    """Return the timeout that the client has sent, or infinity."""
+    headers = call._stream.headers
+    return inf if headers is None or headers.timeout is None else headers.timeout
+
+
+async def _wait_for_pacer(call: Call, pacer: Pacer) -> Ticket | None:
+    """Queue a call among those of its connection. Only the time from now counts as waiting, not that of an upload."""
+    now = pacer.backend.clock()
+    timeout = inf if call._deadline is None else call._deadline - now
+    return await pacer.wait(call.method, now, timeout, source=call._stream.connection.writer)
+
+
+def _shed(call: Call) -> None:
+    """End a call whose handler has not started."""
+    if _has_expired(call):
+        call.expire()
+    error = call._shed_error()
+    call._try_trailers(error.status, error.message)
 
 
 def _has_expired(call: Call) -> bool:

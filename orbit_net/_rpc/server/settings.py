@@ -10,6 +10,8 @@ from dataclasses import dataclass, field, fields, replace
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, get_args
 
+from grpclib.const import Status
+
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Seconds, instance, invalid_argument, seconds, settle, whole
@@ -23,6 +25,7 @@ from orbit_net._rpc.http2 import (
 from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
 from orbit_net._rpc.http2.keepalive import LEAST_TIME, LEAST_TIME_OF_PINGS
 from orbit_net._rpc.http2.settings import CONNECTION_WINDOW, STREAM_WINDOW, is_adaptive
+from orbit_net._rpc.overload.shedding import SHED_STATUSES
 from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.transport.connection_timers import UpkeepSettings
 
@@ -96,6 +99,8 @@ class ServerSettings:
         cancellation: How a handler is cancelled on asyncio. "once": as by ``Task.cancel()``, so that its cleanup can
             await. "anyio": at every await outside a shield, as on trio. ``anyio.run_process`` needs that to kill its
             process.
+        overload_status: The status of a call that is shed: RESOURCE_EXHAUSTED, or UNAVAILABLE if clients should try
+            another server. It also applies to ``ConcurrencyLimit``.
     """
 
     max_receive_message: int | None = None
@@ -117,6 +122,7 @@ class ServerSettings:
     hide_methods: bool = False
     cleanup_timeout: Seconds = seconds(10.0)
     cancellation: Literal["once", "anyio"] = "once"
+    overload_status: Status = Status.RESOURCE_EXHAUSTED
 
     def __post_init__(self) -> None:
         whole("ServerSettings.max_send_message", self.max_send_message, 0, optional=True)
@@ -131,6 +137,9 @@ class ServerSettings:
             )
         if self.cancellation not in ("once", "anyio"):
             raise invalid_argument("ServerSettings.cancellation", self.cancellation, "one of once, anyio")
+        if self.overload_status not in SHED_STATUSES:
+            allowed = "Status.RESOURCE_EXHAUSTED or Status.UNAVAILABLE"
+            raise invalid_argument("ServerSettings.overload_status", self.overload_status, allowed)
         check_encodings(self.compression, self.accept_compression)
         self.wire()
 

@@ -15,8 +15,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._rpc.deadline import inherited_deadline
-from orbit_net._rpc.overload import SHED
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.thread_queue import ThreadTicket
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
@@ -26,7 +25,6 @@ if TYPE_CHECKING:
     from contextvars import Context
 
     from orbit_net._base.aio.backend import Wakeup
-    from orbit_net._rpc.overload import Profile
     from orbit_net._rpc.server.call import ServerStream
 
 Result = TypeVar("Result")
@@ -65,6 +63,7 @@ class HandlerThread:
         "_open",
         "_over",
         "_queue",
+        "_ticket",
         "_waiting",
         "_wakeup",
         "deadline",
@@ -80,6 +79,7 @@ class HandlerThread:
         self._queue: deque[tuple[Callable[..., Awaitable[Any]] | None, tuple[Any, ...], _Reply | None]] = deque()
         self._waiting: set[_Reply] = set()
         self._wakeup: Wakeup | None = None
+        self._ticket: ThreadTicket | None = None
         self._over: threading.Event | None = None
         self.deadline = call.deadline
         self.ended = False
@@ -92,16 +92,15 @@ class HandlerThread:
         """Return the result of ``function()`` in a thread, or raise its exception. Call it once.
 
         ``executor`` defaults to the server's. The function gets a copy of this task's context. It is skipped if the
-        call ends while it waits for a thread, or can no longer meet its deadline.
+        call ends while it waits for a thread, or is shed for waiting too long.
         """
         queue, error = self._queue, None
         assert self._open is not None
         if self.deadline is not None:
-            call = self._open[0]
-            is_stream = (call._client_streaming or call._server_streaming) and not call._runner.is_unary  # noqa: SLF001
-            is_exempt = is_stream or call._head.is_essential  # noqa: SLF001
-            profile = None if is_exempt else current_pacer().profile(f"{self._method} in a thread")
-            function = partial(self._run_in_time, function, profile, time.monotonic(), self.deadline.time_remaining())
+            timeout = self.deadline.time_remaining()
+            if self._open[0]._runner.is_sheddable:  # noqa: SLF001
+                self._ticket = ThreadTicket(self._method, timeout)
+            function = partial(self._run_in_time, function, time.monotonic() + timeout)
         self._job = function
         if executor is None:
             executor = self._open[0]._context.threads.executor()  # noqa: SLF001
@@ -126,6 +125,8 @@ class HandlerThread:
                     await self._perform(operation, arguments, reply)
         finally:
             error, arguments = None, ()  # the traceback references this frame
+            if self._ticket is not None:
+                self._ticket.end()
             self._end()
 
     async def _perform(
@@ -138,8 +139,10 @@ class HandlerThread:
         else:
             self._answer(reply, result, None)
 
-    async def _report_shed(self) -> None:
-        current_pacer().report_shed(self._method, "all handler threads are busy")
+    async def _shed(self) -> None:
+        assert self._open is not None
+        call, _ = self._open
+        raise call._shed_error()  # noqa: SLF001
 
     def _answer(self, reply: _Reply, result: object, error: BaseException | None) -> None:
         if reply in self._waiting:
@@ -191,22 +194,14 @@ class HandlerThread:
             if result is not KEEP_OPEN:
                 self.finish(result)
 
-    def _run_in_time(self, job: Callable[[], object], profile: Profile | None, queued: float, timeout: float) -> object:
-        """Call ``job()``, unless it has waited for its thread too long."""
-        began = time.monotonic()
-        is_shed = profile is not None and profile.sheds(began, began - queued, timeout)
-        if began - queued >= timeout:
+    def _run_in_time(self, job: Callable[[], object], until: float) -> object:
+        """Call ``job()``, unless it has waited for its thread too long. The event loop may be late with its timers."""
+        if time.monotonic() >= until:
             raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
-        if is_shed:
-            self.post(self._report_shed)
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, SHED)
-        result = job()
-        if profile is not None:
-            now = time.monotonic()
-            profile.note_done(now - began)
-            if now - queued > timeout:
-                profile.note_late(now, began - queued, timeout)
-        return result
+        if self._ticket is not None and not self._ticket.start():
+            self.post(self._shed)
+            return KEEP_OPEN
+        return job()
 
     def finish(self, result: object) -> None:
         """Make :meth:`run` return ``result`` after the operations that are queued."""

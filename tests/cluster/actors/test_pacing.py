@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.state.memory import MemoryStore
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.actors import Actor, reentrant, stored_as, transactional
 from orbit_net.errors import ConnectionLost, OrbitError, OrbitTimeout, Overloaded
 from orbit_net.messaging import ActorSettings
@@ -79,6 +79,12 @@ class Worker(Actor[Count]):
 
     async def job(self, seconds: float) -> None:
         runs.append(await self.actor(Worker, "hot").calls())
+        await anyio.sleep(seconds)
+
+    async def order(self, supplier: str, seconds: float) -> None:
+        await self.actor(Worker, supplier).sleep(seconds)
+
+    async def sleep(self, seconds: float) -> None:
         await anyio.sleep(seconds)
 
     async def remind(self, seconds: float = COST) -> None:
@@ -213,6 +219,49 @@ async def test_calls_that_are_late_without_any_queue_shed_no_others(slow_every):
             with suppress(OrbitTimeout):
                 await client.actor(Worker, key, timeout=0.1).job(0.02 if key % slow_every else 1)
         assert len(runs) == 100
+
+
+@pytest.mark.parametrize("slow", ["await", "actor of each order", "shared actor"])
+async def test_slow_supplier_fails_no_order_for_another(slow):
+    async with running() as (client, _), anyio.create_task_group() as tasks:
+        keys = count()
+
+        def order(is_slow):
+            actor = client.actor(Worker, key := next(keys), timeout=2)
+            if slow == "await":
+                return actor.job(3 if is_slow else 0.3)
+            if not is_slow:
+                return actor.order(f"for {key}", 0.3)
+            return actor.order("slow", 0.25) if slow == "shared actor" else actor.order(f"for {key}", 3)
+
+        tasks.start_soon(offer, lambda: order(is_slow=True), 8, 12)
+        assert set(await offer(lambda: order(is_slow=False), 6, 12)) == {Status.OK}
+
+
+async def test_outage_behind_nested_calls_refuses_no_call():
+    async with running() as (client, _):
+        keys = count()
+
+        def order():
+            return client.actor(Worker, key := next(keys), timeout=1).order(f"for {key}", 3)
+
+        assert set(await offer(order, 10, 10)) == {OrbitTimeout}
+
+
+async def test_calls_that_expire_behind_one_slow_turn_shed_no_later_ones():
+    async with running() as (client, _), anyio.create_task_group() as tasks:
+        tasks.start_soon(client.actor(Worker, 1).sleep, 5)
+        outcomes = await offer(lambda: client.actor(Worker, 1, timeout=1).sleep(0.001), 20, 8)
+        assert set(outcomes) == {Status.OK, OrbitTimeout}
+
+
+async def test_batch_client_does_not_starve_the_actor_calls_of_another():
+    async with running() as (client, host), anyio.create_task_group() as tasks:
+        keys = count()
+        await burst(lambda: host.actor(Worker, next(keys) % 101).calls(), 101)
+        tasks.start_soon(burst, lambda: client.actor(Worker, next(keys) % 100).read(), 100)
+        await anyio.sleep(0.5)
+        await host.actor(Worker, 100, timeout=0.5).read()
 
 
 async def test_backlog_of_reminders_does_not_delay_calls():

@@ -18,6 +18,7 @@ from orbit_net._cluster.node.kinds import (
     Secret,
     Span,
     SpanRange,
+    StatusName,
     Table,
     Text,
     UrlPath,
@@ -31,6 +32,7 @@ pytestmark = pytest.mark.once
 WRONG = {
     Bytes: ("[1]", "'16 parsecs'"),
     Choice: ("5", "'something else'"),
+    StatusName: ("14", "'ABORTED'"),
     Count: ("'many'", "-1"),
     HostPort: ("5", "'no port'"),
     Factor: ("'twice'", "0.5"),

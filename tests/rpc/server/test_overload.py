@@ -9,9 +9,8 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net import grpcio
-from orbit_net._rpc.overload import SHED
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.overload.shedding import SHED, SHED_STATUSES
 from orbit_net.client import Channel, ConnectionPool
 from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.server import Server, ServerSettings, current_call
@@ -110,7 +109,7 @@ async def test_bursts_that_fit_their_deadline_succeed(work, timeout):
 
 @pytest.mark.slow
 @virtual
-async def test_shed_calls_were_not_executed_and_calls_without_a_deadline_wait():
+async def test_expired_calls_are_not_executed_and_calls_without_a_deadline_wait():
     service = Busy()
     async with in_memory(service, **WIDE) as (_, _, stub), anyio.create_task_group() as tasks:
 
@@ -120,9 +119,9 @@ async def test_shed_calls_were_not_executed_and_calls_without_a_deadline_wait():
 
         tasks.start_soon(patient)
         statuses = await burst(partial(stub.unary, b"", timeout=0.98), 80)
-    assert statuses == {Status.OK: 24, Status.RESOURCE_EXHAUSTED: 56}
-    assert service.started == [b""] * 24 + [b"patient"]
-    assert current_pacer().shed == 56
+    assert statuses == {Status.OK: 24, Status.DEADLINE_EXCEEDED: 56}
+    assert service.started == [b""] * 25 + [b"patient"]  # the last one started in time, and ended late
+    assert current_pacer().shed == 55
 
 
 @virtual
@@ -130,9 +129,9 @@ async def test_queue_delay_and_shed_calls_are_reported():
     with Metrics() as metrics:
         async with in_memory(Busy(), **WIDE) as (_, _, stub):
             await burst(partial(stub.unary, b"", timeout=0.98), 30)
-        assert counted(metrics, "orbit.server.shed") == {(): 6}
+        assert counted(metrics, "orbit.server.shed") == {(): 5}
         assert counted(metrics, "orbit.server.queue.delay")[()][0] in range(20, 24)
-    assert "6 shed" in current_pacer().warnings()[0]
+    assert "5 shed" in current_pacer().warnings()[0]
     await anyio.sleep(6)
     assert current_pacer().warnings() == []
 
@@ -189,30 +188,31 @@ async def test_open_streams_cost_no_health_check_and_no_call_under_an_adaptive_l
 
 @pytest.mark.slow
 @virtual
-async def test_pool_retries_few_of_the_calls_that_were_shed():
+@pytest.mark.parametrize("status", SHED_STATUSES)
+async def test_pool_retries_few_of_the_calls_that_were_shed(status):
     attempts = []
 
     class Shedding(Echo):
         async def unary(self, request):
             attempts.append(request)
-            current_call().abort(Status.RESOURCE_EXHAUSTED, SHED)
+            current_call().abort(status, SHED)
 
     async with Server([Shedding()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
         connect = MemoryConnector(tasks, server.serve_stream)
         async with ConnectionPool(codec=RawCodec(), connector=lambda _: connect()) as pool:
             stub = EchoStub(await pool.get_connection("server:1"))
-            assert await burst(partial(stub.unary, b""), 50) == {Status.RESOURCE_EXHAUSTED: 50}
+            assert await burst(partial(stub.unary, b""), 50) == {status: 50}
     assert 50 < len(attempts) < 65
 
 
 @virtual
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_queued_calls_start_in_order_even_if_the_program_cancels_the_pacer():
+async def test_queued_calls_start_in_order_and_the_pacer_has_no_task_that_a_program_could_cancel():
     async with in_memory(service := Busy()) as (_, _, stub):
         requests = [b"%d" % number for number in range(20)]
         calls = asyncio.gather(*map(stub.unary, requests))
         await anyio.sleep(0.2)
-        current_pacer()._task.cancel()
+        assert not [task for task in asyncio.all_tasks() if "acer" in task.get_name()]
         assert await calls == service.started == requests
 
 
@@ -238,26 +238,3 @@ async def test_call_that_expires_in_the_executor_does_not_start_while_the_loop_i
             async with Channel(*await server.listen("127.0.0.1:0"), codec=RawCodec()) as channel:
                 assert await status_of(partial(EchoStub(channel).unary, b"", timeout=HANG)) is Status.DEADLINE_EXCEEDED
     assert started == []
-
-
-async def test_threaded_grpcio_servicer_sheds_the_calls_that_cannot_finish(monkeypatch):
-    release, now = threading.Event(), [0]
-
-    def unary(request, _):
-        now[0] += 0.22 * HANG
-        return request
-
-    async def start():
-        await until(lambda: pool._work_queue.qsize() == 8)
-        release.set()
-
-    monkeypatch.setattr("orbit_net._rpc.server.threads.time", type("Time", (), {"monotonic": lambda: now[0]}))
-    with ThreadPoolExecutor(1) as pool:
-        servicers = grpcio.Servicers(pool)
-        servicers.add_registered_method_handlers("test.Echo", {"Unary": grpcio.unary_unary_rpc_method_handler(unary)})
-        async with Server([servicers]) as server, anyio.create_task_group() as tasks:
-            await until(pool.submit(release.wait, HANG).running)
-            tasks.start_soon(start)
-            async with Channel(*await server.listen("127.0.0.1:0"), codec=RawCodec()) as channel:
-                statuses = await burst(partial(EchoStub(channel).unary, b"", timeout=HANG), 8)
-    assert statuses == {Status.OK: 4, Status.RESOURCE_EXHAUSTED: 4}

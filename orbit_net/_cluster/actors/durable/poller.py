@@ -17,7 +17,7 @@ from orbit_net._cluster.actors.durable.reminders import CLOCK_STEP
 from orbit_net._cluster.model.message import REMIND
 from orbit_net._cluster.state.ids import reference_of
 from orbit_net._cluster.state.store import Due
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.errors import OrbitError
 from orbit_net.model import Invocation, NodeStatus
 

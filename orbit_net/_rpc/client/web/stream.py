@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Protocol
 import anyio.lowlevel
 
 from orbit_net._base.observe.topics import stopwatch
+from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.client.stream import StatusOnly
 from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE, MessageError
 from orbit_net._rpc.http2.hpack import list_size
-from orbit_net._rpc.overload import Burst
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net._rpc.web_format import HIGH_WATER
 from orbit_net.errors import LocalProtocolError

@@ -17,7 +17,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
-from orbit_net._rpc.pacer import current_pacer
+from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.server.web.exchange import BufferedExchange, Request
 from orbit_net._rpc.server.web.settings import web_settings

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 import anyio.lowlevel
 
 from orbit_net._base.observe.topics import stopwatch
+from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.http2.compression import accept_header, accepted_by
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, decode_message
-from orbit_net._rpc.overload import Burst
 from orbit_net._rpc.server.web.error_details import Detail, read_details
 from orbit_net._rpc.server.web.responses import head_template, respond, start
 from orbit_net._rpc.transport.stream import Failure

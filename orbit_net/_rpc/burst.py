@@ -1,0 +1,31 @@
+"""Bounds the time for which a task that handles messages without waiting keeps the event loop."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+BUDGET: Final = 0.01
+"""Seconds of user code after which the runtime gets the event loop. A health check needs about three such passes."""
+_MAX_MESSAGES: Final = 64
+"""Messages after which a task yields even if the clock has not advanced, as in virtual time."""
+
+
+class Burst:
+    """Decides when a task that handles messages without waiting must yield to the event loop."""
+
+    __slots__ = ("_count", "_until")
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._until = inf
+
+    def is_over(self, now: float) -> bool:
+        """Count a message, and return whether to yield before it: after 64 messages, or when the budget is used."""
+        self._count += 1
+        if self._count == 1:
+            self._until = now + BUDGET
+        elif self._count >= _MAX_MESSAGES or now > self._until:
+            self._count = 0
+            return True
+        return False

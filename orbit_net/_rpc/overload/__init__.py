@@ -1,0 +1,9 @@
+"""Overload control: when user code starts on a busy event loop, and which calls are shed.
+
+``docs/internals/overload.md`` has the rules, a picture of the queues, and the scenario behind each number.
+
+- ``start_queue``, ``limits`` and ``adaptive_limit`` decide. They do no I/O, and take the time as an argument.
+- ``pacer`` drives the start queue from the event loop, and ``work`` times the steps of one call.
+- ``thread_queue`` applies the same rule to the calls that wait for a handler thread.
+- ``shedding`` has the status of a shed call, and the services that are exempt.
+"""

@@ -1,0 +1,148 @@
+"""The limit of ``ConcurrencyLimit()``, for a queue that the server cannot measure. Sans-IO: times are arguments.
+
+A handler that waits for a connection pool looks like one that waits for a slow backend. So this limit infers the queue
+from latency, and then tests its inference.
+
+1. A queue makes calls slow before it makes them late, and it makes all of them slow. So the limit starts when no call
+   is fast any more, some are slow, several have missed their deadlines, and concurrency has grown meanwhile. An outage,
+   a long poll or a long tail does not look like that.
+2. It starts at the concurrency at which calls were last fast, and then steers like any :class:`RunningLimit`. The
+   latency above that of the fastest call counts as time in the queue.
+3. Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a quarter and
+   latency has not, the backend itself has become slow. The limit ends, and that latency is the new baseline.
+4. If calls then only time out, a recovered backend would stay hidden behind its queue. So a method that a limit has
+   helped before is tried again after a while.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from orbit_net._rpc.overload.limits import MIN_RUNNING, MISSES, Outcome, RunningLimit
+
+_PATIENCE: Final = 1.0
+_PATIENCE_FACTOR: Final = 3
+"""A call without a deadline counts as late after ``_PATIENCE`` seconds plus this multiple of the baseline."""
+_SLOW: Final = 0.5
+"""The share of the time between the baseline and the timeout from which a call is slow."""
+_GROWTH: Final = 1.5
+"""The growth of concurrency that suggests a queue. A queue doubles it between slow and late; steady load does not."""
+_TRIVIAL: Final = 0.05
+"""The share of the mean latency below which a call, such as a cache hit, has bypassed the queue and is ignored."""
+_SMOOTHING: Final = 1 / 32
+"""The weight of one call in the mean latency. The mean has to outlast a run of cache hits."""
+_PROBE: Final = 0.25
+"""The share of the concurrency at which latency must have halved. The margin covers a backlog that still drains."""
+_RETRY: Final = 4.0
+"""Timeouts after which a limit that has stopped helping is tried again. A try itself takes about as long."""
+
+
+class AdaptiveLimit(RunningLimit):
+    """The limit of one kind of call, inferred from latency.
+
+    Attributes:
+        active: The number of running calls, also of those that hang and no longer count against the limit.
+    """
+
+    _CALM = 2.0  # just above capacity, the queue needs more than a timeout to grow back to the limit
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.active = 0
+        self._baseline = inf
+        self._mean = 0.0
+        self._fast_concurrency, self._fast_at = inf, -inf
+        """The highest concurrency at which a recent call was fast, and the time of that call."""
+        self._has_slowed = False
+        self._misses = 0
+        self._peak_concurrency, self._peak_latency = 0, 0.0
+        """Of the calls that have waited too long under the limit, since the last one that has not."""
+        self._unhelped = 0
+        self._has_helped = False
+        self._retry_at = inf
+
+    def enter(self, call: object, source: object, now: float, timeout: float) -> int:
+        """Admit a call and return the concurrency with it, or reject it and return 0. ``timeout`` may be infinite."""
+        if not self.admit(call, source, now, self._timeout_or_patience(timeout)):
+            return 0
+        self.active += 1
+        return self.active
+
+    def leave(self, call: object) -> None:
+        """Stop counting a call that has ended."""
+        self.active -= 1
+        self.release(call)
+
+    def observe(self, now: float, latency: float, concurrency: int, timeout: float, *, is_cancelled: bool) -> None:
+        """Adapt to a call that has finished or timed out. ``concurrency`` is the result of its :meth:`enter`."""
+        self._mean += _SMOOTHING * (latency - self._mean)
+        if latency < _TRIVIAL * self._mean:
+            return
+        if not is_cancelled:
+            self._baseline = min(self._baseline, latency)
+        # From here on, all times are those beyond the baseline.
+        available = self._timeout_or_patience(timeout) - self._baseline
+        if not available > 0:  # no call has ever been in time
+            return
+        queued = max(0.0, latency - self._baseline)
+        call = Outcome(queued, queued, available, is_cancelled)
+        if self.limit == inf:
+            self._infer_queue(now, call, latency, concurrency)
+            return
+        arrived = now - latency
+        self._steer(now, call, arrived)
+        if arrived >= self._limited_at:
+            self._verify(now, call, latency, concurrency)
+
+    def _timeout_or_patience(self, timeout: float) -> float:
+        return timeout if timeout < inf else _PATIENCE + _PATIENCE_FACTOR * self._baseline
+
+    def _infer_queue(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
+        if call.waited <= _SLOW * call.timeout:
+            self._has_slowed = False
+            self._misses = 0
+            self._retry_at = inf
+            if concurrency >= self._fast_concurrency or now - self._fast_at > call.timeout:
+                self._fast_concurrency, self._fast_at = concurrency, now
+        elif not call.is_miss:
+            self._has_slowed = True
+        elif self._has_slowed or now > self._retry_at:
+            self._misses += 1
+            if self._misses >= MISSES and concurrency >= _GROWTH * self._fast_concurrency:
+                self._wait.cut(now, call.timeout)
+                self._impose(now, self._fast_concurrency)
+                self._clear_probe()
+        elif not call.is_cancelled:
+            self._baseline = latency  # a jump, which no queue causes; the next fast call undoes this
+
+    def _verify(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
+        """End the limit if fewer calls have not been faster."""
+        if call.waited <= self._wait.seconds(now):
+            self._has_helped = True
+            self._clear_probe()
+            return
+        self._peak_concurrency = max(self._peak_concurrency, concurrency)
+        self._peak_latency = max(self._peak_latency, latency)
+        self._misses = self._misses + 1 if call.is_miss else 0
+        if self._misses == MISSES:  # steering alone would take many round trips to reach a verdict
+            self.limit = max(MIN_RUNNING, min(self.limit, _PROBE * self._peak_concurrency))
+        # The real latency of a cancelled call is unknown, so it may have fallen. Only the lowest limit settles that.
+        few = 0.0 if call.is_cancelled else _PROBE * self._peak_concurrency
+        if concurrency <= max(few, MIN_RUNNING) and latency > self._peak_latency / 2:
+            self._unhelped += 1
+        if self._unhelped >= MISSES:
+            if not call.is_cancelled:
+                self._baseline = latency
+            elif self._has_helped:
+                self._retry_at = now + _RETRY * call.timeout
+            self._lift()
+
+    def _clear_probe(self) -> None:
+        self._peak_concurrency, self._peak_latency = 0, 0.0
+        self._misses = self._unhelped = 0
+
+    def _lift(self) -> None:
+        super()._lift()
+        self._has_slowed = False
+        self._clear_probe()

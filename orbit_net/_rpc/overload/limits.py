@@ -1,0 +1,252 @@
+"""The two rules that shed calls. Sans-IO: times are arguments, and come from the clock that holds the deadlines.
+
+A standing FIFO queue serves every call just too late, so an overloaded server has to refuse some. But a long queue
+is no proof of overload: a batch of 500 calls that fits its deadline builds one too. Nor is a timeout, which a slow
+database causes as well. The only evidence that these rules accept is both together, and repeatedly: calls that have
+missed their deadlines after spending nearly all of their time in a queue.
+
+:class:`WaitLimit` is for a queue that we own, in which a call waits before it starts. It sheds the calls that have
+waited too long. :class:`RunningLimit` is for a queue that a call meets after its start, when it can no longer be
+shed. It refuses new calls while too many are running.
+
+An example, with a timeout of 1 s at twice the capacity::
+
+    t = 0       The queue grows, and every call is served.
+    t = 2       Calls wait 1 s, and begin to expire in the queue.
+    t = 2.25    They still do. From now on a call is shed once it has waited 0.5 s.
+    t = 7       The limit has relaxed to 0.75 s, and four calls in a row nearly miss. It is halved.
+    later       The load falls, the queue empties, and the limit is gone.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from math import frexp, inf
+from typing import ClassVar, Final, NamedTuple, TypeAlias
+
+NEAR_MISS: Final = 0.75
+"""The share of its timeout from which a call may be late for its client, whose timer also ran in sockets and nodes."""
+QUEUED: Final = 0.2
+"""The share of its timeout for which a call must have waited, for its result to say anything about a queue."""
+MISSES: Final = 4
+"""The consecutive results that count as a trend. Fewer may be calls that hang for a reason of their own."""
+MIN_RUNNING: Final = 2
+"""The lowest limit on running calls. With one, the resource would be idle between two calls."""
+_STANDING: Final = 0.25
+"""Timeouts for which misses must go on. Those that one pause or one oversized burst causes come all together."""
+_MEMORY: Final = 2.0
+"""Timeouts after which a miss is forgotten, and a running call is taken to hang and no longer counts."""
+_CUT: Final = 0.5
+"""The share of a wait that was too long, which is then permitted."""
+_RELAX: Final = 0.05
+"""Seconds by which the permitted wait grows per second. Otherwise shedding could sustain itself."""
+_GAIN: Final = 0.25
+"""The most by which one call changes a limit on running calls. Feedback comes late, so more would oscillate."""
+_MEAN_WAIT: Final = 0.5
+"""The mean wait as a share of the permitted one. Of calls that start together, the last waits twice the mean."""
+_KIND_SCALE: Final = 0.7
+"""Keeps round timeouts away from the boundaries between kinds, which are at 0.71, 1.43, 2.86 s and so on."""
+
+Kind: TypeAlias = tuple[str, int | None]
+
+
+def kind_of(method: str, timeout: float) -> Kind:
+    """Return the key of the calls that share evidence: those of one method, with timeouts within a factor of two.
+
+    So the misses of impatient calls never shed patient ones.
+    """
+    if timeout == inf:
+        return method, None
+    _, exponent = frexp(_KIND_SCALE * timeout)
+    return method, exponent
+
+
+def has_timed_out(elapsed: float, timeout: float) -> bool:
+    """Return whether a call was cancelled for its timeout. The client's timer starts before the server's."""
+    return elapsed > NEAR_MISS * timeout
+
+
+class Outcome(NamedTuple):
+    """The timing of a call that has ended, or has expired in a queue. All are seconds.
+
+    Attributes:
+        elapsed: From its arrival to its end.
+        waited: The part of ``elapsed`` that it spent in the queue.
+        timeout: From its arrival to its deadline.
+        is_cancelled: Whether it ended without a result.
+    """
+
+    elapsed: float
+    waited: float
+    timeout: float
+    is_cancelled: bool = False
+
+    @property
+    def is_near_miss(self) -> bool:
+        """Whether the call has used up its timeout, or nearly."""
+        return has_timed_out(self.elapsed, self.timeout)
+
+    @property
+    def is_miss(self) -> bool:
+        """Whether the call has missed its deadline."""
+        return self.elapsed >= self.timeout or (self.is_cancelled and self.is_near_miss)
+
+
+class WaitLimit:
+    """The time that calls of one kind may wait in a queue. It is unlimited until there is evidence of overload.
+
+    The owner discards it when the queue is empty. Threads may share it: a lost update only delays the next change.
+
+    Attributes:
+        first_miss: The time at which the present series of misses began.
+    """
+
+    __slots__ = ("_cut_at", "_near_misses", "_seconds", "first_miss")
+
+    def __init__(self) -> None:
+        self.first_miss = self._cut_at = -inf
+        self._seconds = inf
+        self._near_misses = 0
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the wait is limited."""
+        return self._seconds < inf
+
+    def seconds(self, now: float) -> float:
+        """Return the wait after which a call is shed."""
+        return self._seconds + _RELAX * (now - self._cut_at)
+
+    def cut(self, now: float, too_long: float) -> None:
+        """Limit the wait to a part of ``too_long`` seconds."""
+        self._seconds = _CUT * too_long
+        self._cut_at = now
+        self._near_misses = 0
+
+    def record(self, now: float, call: Outcome) -> None:
+        """Adapt to the outcome of a call."""
+        if self.is_active:
+            self._adjust(now, call)
+        elif call.is_miss and call.waited > NEAR_MISS * call.timeout:
+            self._count_miss(now, call)
+
+    def _count_miss(self, now: float, call: Outcome) -> None:
+        missing_for = now - self.first_miss
+        if missing_for > _MEMORY * call.timeout:
+            self.first_miss = now
+        elif missing_for >= _STANDING * call.timeout:
+            self.cut(now, call.timeout)
+
+    def _adjust(self, now: float, call: Outcome) -> None:
+        arrived_before_cut = now - call.elapsed < self._cut_at
+        if arrived_before_cut or call.waited < QUEUED * call.timeout:
+            return
+        self._near_misses = self._near_misses + 1 if call.is_near_miss else 0
+        if self._near_misses >= MISSES:
+            self.cut(now, min(call.waited, self.seconds(now), call.timeout))
+
+
+class RunningLimit:
+    """The number of calls of one kind that may run, if they queue after their start. Unlimited without evidence.
+
+    It steers their time in that queue towards what a :class:`WaitLimit` permits: each call that waited less raises the
+    limit a little, and each that waited longer lowers it. The limit ends after a timeout in which it has refused
+    no call, and the queue has made none nearly miss.
+
+    Attributes:
+        limit: The present limit.
+    """
+
+    _CALM: ClassVar[float] = 1.0
+    """Timeouts after which a limit that is not needed ends. It would refuse part of the next healthy burst."""
+
+    def __init__(self) -> None:
+        self.limit = inf
+        self._wait = WaitLimit()
+        self._running: dict[object, tuple[float, object]] = {}
+        """The start time and the connection of each counted call, the oldest first."""
+        self._by_source: Counter[object] = Counter()
+        self._needed_at = self._refused_at = self._limited_at = self._unqueued_at = -inf
+        self._completed = 0
+        """The calls that have run to their end since the first miss."""
+
+    def admit(self, call: object, source: object, now: float, timeout: float) -> bool:
+        """Count a starting ``call`` of the connection ``source`` until :meth:`release`, or return False to shed it."""
+        if self.limit < inf and now - self._needed_at > self._CALM * timeout:
+            self._lift()
+        self._release_hanging(now - _MEMORY * timeout)
+        if len(self._running) >= self.limit and not self._is_within_share(source):
+            self._needed_at = self._refused_at = now
+            return False
+        self._running[call] = now, source
+        self._by_source[source] += 1
+        return True
+
+    def release(self, call: object) -> None:
+        """Stop counting a call, if it is counted."""
+        if (entry := self._running.pop(call, None)) is None:
+            return
+        _, source = entry
+        self._by_source[source] -= 1
+        if not self._by_source[source]:
+            del self._by_source[source]
+
+    def record(self, now: float, call: Outcome, waited_to_start: float = 0.0) -> None:
+        """Adapt to a call that has ended. Its ``waited`` is the time in queues after its start."""
+        has_queued = call.waited >= QUEUED * call.timeout
+        call = call._replace(waited=call.waited + waited_to_start)  # it started behind the same work
+        if self.limit < inf:
+            self._steer(now, call, now - call.elapsed)
+        elif has_queued and now - self._unqueued_at > _MEMORY * call.timeout:
+            self._collect_evidence(now, call)
+
+    def note_unqueued(self, now: float) -> None:
+        """Record that a call has succeeded without meeting the queue. While such calls exist, no limit starts.
+
+        A limit would refuse them too, because it cannot know which actors a call is going to use.
+        """
+        self._unqueued_at = now
+
+    def _collect_evidence(self, now: float, call: Outcome) -> None:
+        self._wait.record(now, call)
+        first_miss = self._wait.first_miss
+        if first_miss == now:
+            self._completed = 0
+        elif not call.is_cancelled:
+            self._completed += 1
+        if self._wait.is_active:
+            throughput = self._completed / (now - first_miss)
+            self._impose(now, throughput * self._wait.seconds(now))  # Little's law
+
+    def _impose(self, now: float, limit: float) -> None:
+        self.limit = max(MIN_RUNNING, limit)
+        self._limited_at = self._needed_at = now
+
+    def _steer(self, now: float, call: Outcome, arrived: float) -> None:
+        if call.is_near_miss and call.waited >= QUEUED * call.timeout:
+            self._needed_at = now
+        if arrived < self._limited_at:
+            return  # it shows the queue from before the limit
+        self._wait.record(now, call)
+        slack = 1 - call.waited / (_MEAN_WAIT * self._wait.seconds(now))
+        if slack > 0 and self._refused_at < arrived:
+            return  # a limit that is not reached would grow until it no longer held when it is needed
+        self.limit = max(MIN_RUNNING, self.limit + _GAIN * max(slack, -1))
+
+    def _lift(self) -> None:
+        self.limit = inf
+        self._wait = WaitLimit()
+
+    def _is_within_share(self, source: object) -> bool:
+        """Return whether a connection has less than an equal share of the limit, so that others must give way."""
+        own = self._by_source[source]
+        connections = len(self._by_source) + (own == 0)
+        return own + 1 <= self.limit / connections
+
+    def _release_hanging(self, started_before: float) -> None:
+        """Stop counting old calls. They give no feedback, and could fill the limit for ever."""
+        while self._running:
+            call, (started, _) = next(iter(self._running.items()))
+            if started >= started_before:
+                return
+            self.release(call)

@@ -1,0 +1,193 @@
+"""Drives the :class:`~orbit_net._rpc.overload.start_queue.StartQueue` of an event loop, and reports overload::
+
+    if pacer.is_open() or (ticket := await pacer.wait(name, arrived, timeout)):
+        await Work(method(), pacer, name)
+
+While the loop is busy, a callback runs once in each of its passes. It renews the allowance, and wakes the tasks of the
+next round. It stops once the allowance is full and no work waits, so an idle loop has no task, timer or callback.
+
+Every point in time comes from the loop's clock, which also holds the deadlines. The stopwatch only measures the length
+of steps and passes, because some loops update their clock just once per pass. Nothing ever waits for either.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from contextlib import suppress
+from contextvars import Context
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
+from orbit_net._base.lru import BoundedDict
+from orbit_net._base.observe.topics import observed, stopwatch
+from orbit_net._rpc.burst import BUDGET
+from orbit_net._rpc.overload.limits import kind_of
+from orbit_net._rpc.overload.start_queue import MAX_KINDS, Lane, StartQueue, Ticket
+
+if TYPE_CHECKING:
+    from orbit_net._base.aio.backend import EventLoop
+    from orbit_net._rpc.overload.limits import Kind, RunningLimit, WaitLimit
+
+_log: Final = logging.getLogger("orbit_net.server")
+
+BUSY: Final = BUDGET / 2
+"""Seconds of user code after which passes are counted. Light load then gets a new allowance before it needs one."""
+_REPORTED: Final = 0.05
+"""Seconds of waiting from which observers get an event."""
+_WARNED_DELAY: Final = 0.25
+"""Seconds of queue delay from which a node's report warns."""
+_WARNED_FOR: Final = 5.0
+"""Seconds for which a node's report warns after a call was shed, so that a monitor that polls sees it."""
+
+
+class Pacer(StartQueue):
+    """The start queue of one event loop, and the state that the calls on that loop share.
+
+    Attributes:
+        shed: The number of calls that were refused, or that expired in a queue.
+        spent: The seconds of all timed steps in this pass.
+        resumed: The seconds of those after an await, without the longest.
+        longest: The seconds of that longest step.
+        last_pass: The seconds of the previous pass, if the loop was busy then.
+        is_stalled: Whether steps after an await have to queue too.
+        held: The number of such steps in the queue.
+        is_counting: Whether the callback for the next pass is scheduled.
+        running_limits: The limits of the calls that have queued after their start.
+        thread_limits: The limits of the calls that wait for a handler thread.
+    """
+
+    def __init__(self, backend: EventLoop) -> None:
+        super().__init__()
+        self.backend = backend
+        self.shed = self.held = 0
+        self.spent = self.resumed = self.longest = self.last_pass = 0.0
+        self.is_stalled = self.is_counting = False
+        self.running_limits: BoundedDict[Kind, RunningLimit] = BoundedDict(MAX_KINDS)
+        self.thread_limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
+        self._pass_began = 0.0
+        self._woken = 0
+        self._is_deferred = False
+        self._shed_at = -inf
+        self._shed_log = LogRateLimiter(OUTAGE)
+        self._blocking_log = KeyedLogRateLimiter()
+
+    async def wait(
+        self, name: str, arrived: float, timeout: float = inf, lane: Lane = Lane.CALLS, source: object = None
+    ) -> Ticket | None:
+        """Wait until work of the method ``name`` may run, which it must do without an await. None means shed it.
+
+        The arguments are the attributes of its :class:`Ticket`.
+        """
+        clock = self.backend.clock
+        ticket = Ticket(kind_of(name, timeout), clock(), arrived, timeout, lane, source)
+        self.add(ticket)
+        is_cancelled = True
+        try:
+            while not self.is_overdue(ticket, clock()):
+                await self._wait_for_round(ticket)
+                if self.allowance > 0 and not self.is_overdue(ticket, now := clock()):
+                    self.start(ticket, now)
+                    if now - ticket.queued >= _REPORTED:
+                        _emit(name, now - ticket.queued, shed=False)
+                    return ticket
+            is_cancelled = False
+        finally:
+            if ticket in self.waiting and self.drop(ticket, clock(), is_cancelled=is_cancelled):
+                self.report_shed(name, "the event loop is busy")
+        return None
+
+    async def _wait_for_round(self, ticket: Ticket) -> None:
+        wakeup = self.backend.new_wakeup()
+        ticket.wakeup = wakeup
+        if not self.is_counting:
+            self.count_passes()
+        try:
+            await wakeup.wait()
+        finally:
+            if ticket.wakeup is not wakeup:  # a round has chosen it
+                self._woken -= 1
+
+    def count_passes(self) -> None:
+        """Start the callback that runs in each pass."""
+        self.is_counting = True
+        self._pass_began = stopwatch.now() - self.spent
+        self._schedule()
+
+    def _schedule(self) -> None:
+        with suppress(RuntimeError):  # the event loop has closed
+            Context().run(self.backend.call_next, self._end_of_pass)
+
+    def _end_of_pass(self) -> None:
+        now = stopwatch.now()
+        seconds = now - self._pass_began
+        # Steps that stalled the loop earn no allowance: more of them are in the queue, and would stall it again.
+        self.end_pass(seconds - self.resumed - self.longest if self.is_stalled else seconds)
+        self.is_counting = bool(self.waiting) or self.spent > BUSY or self.allowance < BUDGET
+        self.last_pass = seconds if self.is_counting else 0.0
+        self._pass_began = now
+        self.spent = self.resumed = self.longest = 0.0
+        self.is_stalled = self.held > 0
+        # trio runs a pass in either direction, so the tasks of the last round may be still to come. They get one pass.
+        self._is_deferred = self._woken > 0 and not self._is_deferred
+        if self.waiting and self.allowance > 0 and not self._is_deferred:
+            for ticket in self.next_round(self.backend.clock()):
+                self._wake(ticket)
+        if self.is_counting:
+            self._schedule()
+
+    def _wake(self, ticket: Ticket) -> None:
+        wakeup, ticket.wakeup = ticket.wakeup, None
+        assert wakeup is not None
+        self._woken += 1
+        wakeup.set()
+
+    def report_shed(self, name: str, cause: str) -> None:
+        """Count and log a call that was not executed because of overload."""
+        self.shed += 1
+        now = self._shed_at = self.backend.clock()
+        _emit(name, self.delay(now), shed=True)
+        if count := self._shed_log.count(now):
+            text = "overloaded: shed %d calls, the last of %s because %s; the queue delay is %.2f s"
+            _log.warning(text, count, name, cause, self.delay(now))
+
+    def warnings(self) -> list[str]:
+        """Return a line for a node's report, while work waits long or has recently been shed."""
+        now = self.backend.clock()
+        if self.delay(now) < _WARNED_DELAY and now - self._shed_at > _WARNED_FOR:
+            return []
+        return [
+            f"overloaded: queue delay {self.delay(now):.2f} s, {len(self.waiting)} calls wait, {self.shed} shed so far"
+        ]
+
+    def report_blocking(self, name: str, seconds: float) -> None:
+        """Log a step that held the event loop for long."""
+        _log.log(
+            self._blocking_log.level(name, stopwatch.now()),
+            "%s blocked the event loop for %.1f s; move that work to a thread with anyio.to_thread.run_sync()",
+            name,
+            seconds,
+        )
+
+
+def _emit(name: str, seconds: float, *, shed: bool) -> None:
+    if observed.connections is not None:
+        from orbit_net._base.observe.connections import CallQueued  # noqa: PLC0415 - few programs observe
+
+        observed.connections.tell(CallQueued(name, seconds, shed))
+
+
+class _LastPacer(threading.local):
+    pacer: Pacer | None = None
+
+
+_last: Final = _LastPacer()
+
+
+def current_pacer() -> Pacer:
+    """Return the pacer of the running event loop, which its servers and actors share."""
+    if _last.pacer is None or not _last.pacer.backend.is_here():
+        _last.pacer = Pacer(current_backend())
+    return _last.pacer

@@ -1,0 +1,238 @@
+"""Decides when work may run on a busy event loop, and in which order. Sans-IO: durations are arguments.
+
+An event loop runs everything that is ready in one pass, while a ping, a Raft heartbeat or a save needs several passes.
+If 100 handlers of 20 ms start in one pass, the node is silent for 2 s. So user code spends an *allowance* of time,
+which each pass of the loop renews. Work that finds it used up takes a ticket, and a later *round* lets it run.
+
+Only passes renew the allowance, never a timer. Work therefore does not wait while the loop is idle, and a frozen
+clock stops nothing.
+
+Any order but the loop's own delays some call. Two shares bound that delay:
+
+- Queued work gets two thirds of the loop when other tasks are busy too.
+- Of that time, two thirds go to the oldest work. In the rest, connections take turns.
+
+So queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import IntEnum
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.lru import BoundedDict
+from orbit_net._rpc.burst import BUDGET
+from orbit_net._rpc.overload.limits import Kind, Outcome, WaitLimit, has_timed_out
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from orbit_net._base.aio.backend import Wakeup
+
+MAX_KINDS: Final = 1_024
+"""Entries in a table of limits. Clients choose the timeouts, and so the number of kinds."""
+_PER_PASS: Final = 0.002
+"""The least allowance that a pass earns, in seconds. An empty pass costs 1 to 3 % of that."""
+_MAX_DEBT: Final = 0.064
+"""Seconds of one long step that have to be earned back. That takes 32 passes, which is enough for a save."""
+_MAX_ALLOWANCE: Final = 0.25
+"""The most that one pass earns, in seconds. A pause of the whole process must not be followed by a stall."""
+_SHARE_OF_LOOP: Final = 2
+"""Seconds that queued work earns for each second that other tasks have run."""
+_SHARE_OF_OLDEST: Final = 2
+"""Seconds that the oldest work gets for each second in which connections take turns."""
+_PER_WAKEUP: Final = 0.0002
+"""Seconds of other tasks for which a round may try one more ticket. A vain try costs a tenth of that."""
+
+
+class Lane(IntEnum):
+    """The kinds of waiting work, by priority."""
+
+    STARTED = 0
+    """Work that a started actor call waits for, such as its nested calls."""
+    CALLS = 1
+    BACKGROUND = 2
+    """Timers and reminders."""
+
+
+_ROUNDS: Final = (*[Lane.STARTED] * 3, Lane.BACKGROUND, *[Lane.STARTED] * 2, Lane.CALLS, Lane.BACKGROUND)
+"""The lane that goes first in each round, so that none starves."""
+
+
+@dataclass(slots=True, eq=False)
+class Ticket:
+    """A place in a :class:`StartQueue`.
+
+    Attributes:
+        kind: The calls with which it shares evidence of overload.
+        queued: The time at which it joined this queue.
+        arrived: The time from which it has waited, which for an actor's turn includes the mailbox.
+        timeout: The seconds from ``arrived`` to the deadline. Infinite if there is none.
+        source: The connection that sent it.
+        waited: The seconds from ``arrived`` until it left the queue.
+        wakeup: Set by the pacer while the work's task sleeps.
+    """
+
+    kind: Kind
+    queued: float
+    arrived: float
+    timeout: float
+    lane: Lane
+    source: object
+    waited: float = 0.0
+    wakeup: Wakeup | None = None
+
+
+class _LaneQueue:
+    """The tickets of one lane, in two orders: by age, and by connection."""
+
+    def __init__(self) -> None:
+        self.tickets: dict[Ticket, None] = {}
+        self._by_source: dict[object, dict[Ticket, None]] = {}
+        """The connection whose turn is next comes first."""
+        self._owed_to_oldest = 0.0
+        self._is_taking_turns = False
+
+    def add(self, ticket: Ticket) -> None:
+        self.tickets[ticket] = None
+        self._by_source.setdefault(ticket.source, {})[ticket] = None
+
+    def remove(self, ticket: Ticket, *, has_run: bool) -> None:
+        del self.tickets[ticket]
+        own = self._by_source[ticket.source]
+        del own[ticket]
+        if not own:
+            del self._by_source[ticket.source]
+        elif has_run:  # the connection has had its turn
+            self._by_source[ticket.source] = self._by_source.pop(ticket.source)
+
+    def charge(self, seconds: float) -> None:
+        """Count time that the work of the present round has used."""
+        self._owed_to_oldest += _SHARE_OF_OLDEST * seconds if self._is_taking_turns else -seconds
+
+    def in_order(self) -> Iterator[Ticket]:
+        """Begin a round, and yield the tickets in its order. Both orders keep that of each connection."""
+        self._is_taking_turns = self._owed_to_oldest <= 0
+        if not self._is_taking_turns:
+            yield from self.tickets
+            return
+        yield from (next(iter(own)) for own in self._by_source.values())  # often enough, and cheap for many
+        turns = zip_longest(*self._by_source.values())
+        next(turns)
+        for turn in turns:
+            yield from filter(None, turn)
+
+
+class StartQueue:
+    """The work that waits for one event loop.
+
+    Attributes:
+        waiting: The tickets of all lanes, the oldest first.
+        allowance: The seconds of queued and starting work that may still run in this pass. The driver subtracts them.
+    """
+
+    def __init__(self) -> None:
+        self.waiting: dict[Ticket, None] = {}
+        self.allowance = self._granted = BUDGET
+        self._lanes = [_LaneQueue() for _ in Lane]
+        self._limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
+        self._round = 0
+        self._lane = Lane.CALLS
+        """The lane of the present round."""
+        self._tries = [1] * len(Lane)
+        """For each lane, the tickets that its next round tries."""
+        self._started = 0
+        self._is_spent = False
+        """Whether the present round has used up the allowance."""
+        self._others = 0.0
+
+    def is_open(self) -> bool:
+        """Return whether work may start without a ticket."""
+        return self.allowance > 0 and not self.waiting
+
+    def delay(self, now: float, lane: Lane | None = None) -> float:
+        """Return how long the oldest work has waited, in one lane or in all."""
+        tickets = self.waiting if lane is None else self._lanes[lane].tickets
+        return now - next(iter(tickets)).queued if tickets else 0.0
+
+    # --- tickets ---
+
+    def add(self, ticket: Ticket) -> None:
+        """Queue work. It leaves by :meth:`start` or :meth:`drop`."""
+        self.waiting[ticket] = None
+        self._lanes[ticket.lane].add(ticket)
+
+    def is_overdue(self, ticket: Ticket, now: float) -> bool:
+        """Return whether the work has expired, or has waited so long that it is shed."""
+        waited = now - ticket.arrived
+        limit = self._limits.get(ticket.kind)
+        return waited >= ticket.timeout or (limit is not None and waited > limit.seconds(now))
+
+    def start(self, ticket: Ticket, now: float) -> None:
+        """Remove the ticket of work that runs now."""
+        self._started += 1
+        self._remove(ticket, now, has_run=True)
+
+    def drop(self, ticket: Ticket, now: float, *, is_cancelled: bool) -> bool:
+        """Remove the ticket of work that is overdue or cancelled. Return whether the queue is the cause."""
+        self._remove(ticket, now, has_run=False)
+        outcome = Outcome(ticket.waited, ticket.waited, ticket.timeout, is_cancelled)
+        if outcome.is_miss:
+            self.record(ticket, now, outcome)
+        return not is_cancelled or has_timed_out(ticket.waited, ticket.timeout)
+
+    def record(self, ticket: Ticket, now: float, outcome: Outcome) -> None:
+        """Count the outcome of a call that has waited here. It means nothing if the queue is gone."""
+        if self.waiting:
+            limit = self._limits[ticket.kind] = self._limits.get(ticket.kind) or WaitLimit()
+            limit.record(now, outcome)
+
+    def _remove(self, ticket: Ticket, now: float, *, has_run: bool) -> None:
+        ticket.waited = now - ticket.arrived
+        del self.waiting[ticket]
+        self._lanes[ticket.lane].remove(ticket, has_run=has_run)
+        if not self.waiting:
+            self._limits.clear()
+
+    # --- passes and rounds ---
+
+    def end_pass(self, seconds: float) -> None:
+        """Renew the allowance after a pass of the event loop that took so long."""
+        used = self._granted - self.allowance
+        self._others = max(0.0, seconds - used)
+        self._is_spent = self._is_spent or self.allowance <= 0
+        earned = min(max(_PER_PASS, _SHARE_OF_LOOP * self._others), _MAX_ALLOWANCE)
+        most = BUDGET
+        if self.waiting:
+            self._lanes[self._lane].charge(min(used, _MAX_ALLOWANCE))
+            most = max(BUDGET, min(2 * earned, _MAX_ALLOWANCE))  # on trio, a round may need two passes
+        self.allowance = self._granted = min(max(self.allowance, -_MAX_DEBT) + earned, most)
+
+    def next_round(self, now: float) -> list[Ticket]:
+        """Return the tickets that should try to run, and the overdue ones among them."""
+        self._plan_tries()
+        self._round = (self._round + 1) % len(_ROUNDS)
+        self._lane = next(lane for lane in (_ROUNDS[self._round], *Lane) if self._lanes[lane].tickets)
+        chosen, tries = [], self._tries[self._lane]
+        for ticket in self._lanes[self._lane].in_order():
+            if ticket.wakeup is None:  # its task has been woken, and has not run yet
+                continue
+            chosen.append(ticket)
+            tries -= not self.is_overdue(ticket, now)
+            if not tries:
+                break
+        return chosen
+
+    def _plan_tries(self) -> None:
+        """Size the next round of the last round's lane. The cost of work is not known before it has run.
+
+        A ticket that is tried in vain keeps its place, so a wrong size costs only time.
+        """
+        tries = self._started
+        if not self._is_spent:
+            # Doubling alone would take many passes, which matters if they are long.
+            tries = max(2 * self._started, int(self._others / _PER_WAKEUP))
+        self._tries[self._lane] = max(1, tries)
+        self._started, self._is_spent = 0, False

@@ -1,0 +1,386 @@
+"""The order and the pace in which work gets a busy event loop."""
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from itertools import count
+
+import anyio
+import anyio.lowlevel
+import pytest
+
+from orbit_net._base.observe.topics import stopwatch
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net.client import Channel
+from orbit_net.interceptors import ConcurrencyLimit
+from orbit_net.server import Server, ServerSettings
+from orbit_net.status import Status
+from orbit_net.testing import MemoryConnector, VirtualClock
+from support.echo import Echo, EchoStub, RawCodec
+from support.load import burst, compute, offer, status_of
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("virtual_time")]
+
+COST = 0.02
+
+
+class Functions(Echo):
+    """Runs the coroutine function that a request names. All are calls of one gRPC method."""
+
+    def __init__(self):
+        self.functions = []
+
+    async def unary(self, request):
+        await self.functions[int(request)]()
+        return b""
+
+
+@asynccontextmanager
+async def callers(connections, *interceptors):
+    """Yield a function for each connection, with which ``call(function, timeout=...)`` runs that on the server."""
+    service = Functions()
+
+    async def call(channel, function, **options):
+        service.functions.append(function)
+        await EchoStub(channel).unary(b"%d" % (len(service.functions) - 1), **options)
+
+    settings = ServerSettings(max_concurrent_streams=10_000)
+    async with (
+        anyio.create_task_group() as tasks,
+        Server([service], codec=RawCodec(), settings=settings, interceptors=interceptors) as server,
+        AsyncExitStack() as stack,
+    ):
+        connector = MemoryConnector(tasks, server.serve_stream)
+        channels = [Channel("server:1", codec=RawCodec(), connector=connector) for _ in range(connections)]
+        yield [partial(call, await stack.enter_async_context(channel)) for channel in channels]
+
+
+async def nothing():
+    pass
+
+
+async def before_await(seconds=COST):
+    compute(seconds)
+
+
+async def after_await(seconds=COST):
+    await anyio.sleep(0.01)
+    compute(seconds)
+
+
+async def cooperative(slices=10, each=0.002):
+    for _ in range(slices):
+        await anyio.lowlevel.checkpoint()
+        compute(each)
+
+
+async def repeat(call, *arguments, **options):
+    while True:
+        await status_of(partial(call, *arguments, **options))
+
+
+async def seconds_of(call):
+    began = anyio.current_time()
+    await call()
+    return anyio.current_time() - began
+
+
+# --- connections take turns ---
+
+
+@pytest.mark.parametrize("work", [before_await, after_await])
+async def test_batch_client_without_deadlines_does_not_starve_another_connection(work):
+    async with callers(2) as (batch, other), anyio.create_task_group() as tasks:
+        for _ in range(100):
+            tasks.start_soon(repeat, batch, work)
+        await anyio.sleep(3)
+        assert max([await seconds_of(partial(other, work)) for _ in range(20)]) < 0.5
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("kind", ["before an await", "after an await", "pool"])
+async def test_flooding_connection_is_shed_and_a_modest_one_is_not(kind):
+    pool = anyio.Semaphore(2)
+
+    async def wait_for_pool():
+        async with pool:
+            await anyio.sleep(2 * COST)
+
+    work = {"before an await": before_await, "after an await": after_await, "pool": wait_for_pool}[kind]
+    async with (
+        callers(2, *[ConcurrencyLimit()] * (kind == "pool")) as (flood, modest),
+        anyio.create_task_group() as tasks,
+    ):
+        tasks.start_soon(offer, partial(flood, work, timeout=1), 3 / COST, 10)
+        await anyio.sleep(5)
+        assert set(await offer(partial(modest, work, timeout=1), 3, 4)) == {Status.OK}
+    assert current_pacer().shed > 500
+
+
+async def test_each_connection_keeps_its_order():
+    started = [[], []]
+
+    async def note(connection, number):
+        started[connection].append(number)
+        compute(COST)
+
+    async with callers(2) as calls, anyio.create_task_group() as tasks:
+        tasks.start_soon(burst, partial(calls[0], before_await), 100)
+        for number in range(20):
+            await anyio.sleep(0.05)
+            for connection in (0, 1):
+                tasks.start_soon(calls[connection], partial(note, connection, number))
+    assert started == [list(range(20))] * 2
+
+
+async def test_burst_keeps_most_of_the_loop_when_other_connections_arrive_behind_it():
+    async with callers(6) as (first, *others), anyio.create_task_group() as tasks:
+
+        async def later():
+            await anyio.sleep(0.05)
+            for other in others:
+                tasks.start_soon(burst, partial(other, partial(before_await, 2 * COST)), 20)
+
+        tasks.start_soon(later)
+        assert await burst(partial(first, before_await, timeout=2 * 40 * COST), 40) == {Status.OK: 40}
+
+
+# --- the allowance ---
+
+
+async def test_cooperative_computation_delays_no_other_call_however_often_it_has_run():
+    async with callers(1) as [call]:
+        for _ in range(5):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(call, partial(cooperative, 500))
+                assert max([await seconds_of(partial(call, nothing)) for _ in range(10)]) < 0.05
+
+
+@pytest.mark.parametrize(("each", "calls"), [(0.0002, 400), (0.01, 60)])
+async def test_queue_drains_quickly_beside_long_passes_of_the_host(each, calls):
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        await call(nothing)
+        tasks.start_soon(cooperative, 1_000, 0.05)
+        alone = await seconds_of(partial(call, nothing))
+        seconds = await seconds_of(partial(burst, partial(call, partial(before_await, each)), calls))
+        tasks.cancel_scope.cancel()
+    assert seconds < 1.6 * calls * each + 2.5 * alone
+
+
+@pytest.mark.parametrize("work", [before_await, after_await])
+@pytest.mark.parametrize("pause", [0, 2])
+async def test_no_pass_is_long_while_a_burst_runs_even_after_a_pause_of_the_process(work, pause):
+    gaps = []
+
+    async def measure():
+        await anyio.sleep(0.1)
+        compute(pause)
+        while True:
+            gaps.append(await seconds_of(partial(anyio.sleep, 0.001)))
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(measure)
+        assert await burst(partial(call, work), 100) == {Status.OK: 100}
+        tasks.cancel_scope.cancel()
+    assert max(gaps) < 0.35
+
+
+async def test_sequential_calls_go_on_while_the_clock_of_the_event_loop_is_frozen(monkeypatch):
+    """As under freezegun or trio's MockClock: steps take real time, and no timer ever fires."""
+    real = VirtualClock()
+
+    async def work():
+        await anyio.lowlevel.checkpoint()
+        real.advance(0.05)
+
+    async with callers(1) as [call]:
+        with monkeypatch.context() as patch:
+            patch.setattr(stopwatch, "now", real)
+            began = anyio.current_time()
+            for _ in range(30):
+                await call(work, timeout=1)
+            assert await burst(partial(call, work, timeout=1), 50) == {Status.OK: 50}
+            assert anyio.current_time() == began
+
+
+async def test_idle_loop_has_no_callback_of_the_pacer():
+    async with callers(1) as [call]:
+        await burst(partial(call, after_await), 20)
+        await anyio.sleep(0.001)
+        pacer = current_pacer()
+        assert (pacer.is_counting, pacer.is_stalled, pacer.held, pacer.waiting) == (False, False, 0, {})
+
+
+# --- steps that are held back ---
+
+
+async def test_one_long_step_holds_no_other_back():
+    async def check():
+        await anyio.sleep(0.01)
+        assert not current_pacer().is_stalled
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(call, partial(after_await, 0.5))
+        assert await burst(partial(call, check), 5) == {Status.OK: 5}
+
+
+@pytest.mark.parametrize("scope", ["anyio", "native"])
+async def test_holding_a_step_back_does_not_trigger_the_timeout_of_its_await(scope, anyio_backend):
+    event = anyio.Event()
+
+    async def work():
+        if scope == "native" and anyio_backend == "asyncio":
+            async with asyncio.timeout(0.5):
+                await event.wait()
+        else:
+            with anyio.fail_after(0.5):
+                await event.wait()
+        compute(COST)
+
+    async def release():
+        await anyio.sleep(0.1)
+        event.set()
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(release)
+        assert await burst(partial(call, work), 100) == {Status.OK: 100}
+
+
+@pytest.mark.parametrize("resource", ["memory stream", "semaphore"])
+async def test_call_that_expires_while_it_is_held_back_loses_no_resource(resource):
+    send, receive = anyio.create_memory_object_stream(100)
+    semaphore = anyio.Semaphore(0)
+    take, give = {
+        "memory stream": (receive.receive, partial(send.send_nowait, "connection")),
+        "semaphore": (semaphore.acquire, semaphore.release),
+    }[resource]
+
+    async def work():
+        await take()
+        try:
+            compute(COST)
+        finally:
+            give()
+
+    async def fill():
+        await anyio.sleep(0.1)
+        for _ in range(100):
+            give()
+
+    with send, receive:
+        async with callers(1) as [call], anyio.create_task_group() as tasks:
+            tasks.start_soon(fill)
+            statuses = await burst(partial(call, work, timeout=0.5), 100)
+            await anyio.sleep(3)
+        assert statuses[Status.DEADLINE_EXCEEDED] > 50
+        assert receive.statistics().current_buffer_used + semaphore.value == 100
+
+
+@pytest.mark.parametrize("shielded", [False, True])
+async def test_call_that_expires_while_it_is_held_back_computes_only_in_a_shield(shielded):
+    computed, cleaned = count(), count()
+
+    async def work():
+        try:
+            with anyio.CancelScope(shield=shielded):
+                await after_await()
+                next(computed)
+        finally:
+            next(cleaned)
+
+    async with callers(1) as [call]:
+        await burst(partial(call, work, timeout=0.5), 100)
+        await anyio.sleep(3)
+    assert next(cleaned) == 100
+    assert next(computed) == 100 if shielded else next(computed) < 30
+
+
+async def test_handler_that_waits_for_the_pacer_itself_blocks_no_round():
+    """It does so if it calls an ASGI application of this library in its own task."""
+
+    async def work():
+        await anyio.sleep(0.01)
+        await current_pacer().wait("inner", anyio.current_time())
+        await after_await()
+
+    async with callers(1) as [call]:
+        assert await burst(partial(call, work), 50) == {Status.OK: 50}
+
+
+# --- shedding starts and ends on evidence ---
+
+
+async def test_cooperative_handlers_keep_their_goodput():
+    async with callers(1) as [call]:
+        statuses = await offer(partial(call, cooperative, timeout=1), 2 / COST, 10, warm_up=4)
+    assert statuses[Status.OK] > 0.8 * 6 / COST
+
+
+async def test_handlers_that_poll_a_slow_supplier_on_a_busy_loop_get_no_limit():
+    async def poll():
+        while True:
+            await anyio.sleep(0.001)
+            compute(0.00001)
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(call, partial(cooperative, 600, 0.01))
+        assert set(await offer(partial(call, poll, timeout=1), 10, 4)) == {Status.DEADLINE_EXCEEDED}
+
+
+async def test_misses_of_impatient_calls_shed_no_patient_ones():
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(offer, partial(call, before_await, timeout=0.2), 10, 4)
+        assert await burst(partial(call, before_await, timeout=5), 200) == {Status.OK: 200}
+
+
+async def test_calls_that_expire_in_one_pause_of_the_host_shed_no_later_ones():
+    async def pause():
+        await anyio.sleep(0.2)
+        tasks.start_soon(burst, partial(call, before_await, timeout=1), 30)
+        await anyio.sleep(0.1)
+        compute(0.95)
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(burst, partial(call, before_await), 20)
+        await pause()
+        statuses = await burst(partial(call, before_await, timeout=1), 40)
+    assert statuses == {Status.OK: 40}
+
+
+@pytest.mark.parametrize(("work", "number"), [(before_await, 30), (after_await, 20)])
+async def test_closed_loop_whose_queue_never_empties_is_served_in_full_after_an_overload(work, number):
+    """The callers wait longer than is permitted under overload, and at once replace each call that is shed."""
+    failed_at = []
+
+    async def caller():
+        while True:
+            if await status_of(partial(call, work, timeout=1)) is not Status.OK:
+                failed_at.append(anyio.current_time())
+                await anyio.sleep(0.01)
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        for _ in range(number):
+            tasks.start_soon(caller)
+        await offer(partial(call, work, timeout=1), 2 / COST, 5)
+        ended = anyio.current_time()
+        await anyio.sleep(20)
+        tasks.cancel_scope.cancel()
+    assert ended - 5 < max(failed_at) < ended + 15
+
+
+@pytest.mark.parametrize("work", [before_await, after_await])
+async def test_burst_that_fits_succeeds_soon_after_an_overload(work):
+    async with callers(1) as [call]:
+        await offer(partial(call, work, timeout=1), 3 / COST, 5)
+        await anyio.sleep(1.5)
+        assert await burst(partial(call, work, timeout=1), 45) == {Status.OK: 45}
+
+
+async def test_goodput_holds_if_handlers_wait_for_most_of_their_timeout_after_computing():
+    async def work():
+        compute(COST)
+        await anyio.sleep(0.55)
+
+    async with callers(1) as [call]:
+        statuses = await offer(partial(call, work, timeout=1), 2 / COST, 15, warm_up=5)
+    assert statuses[Status.OK] > 0.85 * 10 / COST
