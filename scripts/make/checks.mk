@@ -56,9 +56,9 @@ slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed nod
 		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
 	diff .venv/quick-cases .venv-full/quick-cases
 
-upgrade: .venv-full/installed ## run the previous release's examples and public tests, and a program for each change: TESTS=path
+upgrade: .venv-full/installed ## run the previous release's examples and public tests, and a program for each change: TESTS=path FROM=0.4.0
 	$(if $(TESTS),,$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES))
-	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(TESTS)
+	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) $(TESTS)
 
 floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(addprefix --ignore=,tests/interop $(COSTS) $(MUTANTS) $(CHANGES)) $(call pick,-k 'not trio')

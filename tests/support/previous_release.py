@@ -44,7 +44,7 @@ def public_tests(tree):
     return sorted(name for name, text in files.items() if not name.startswith(OMITTED) and not PRIVATE.search(text))
 
 
-def failures(tree, tests, *options):
+def failures(tree, tests, accepted, *options):
     """Run tests in ``tree``, and return the IDs of the cases that fail and of the files that cannot be imported."""
     if not tests:
         return set()
@@ -56,7 +56,7 @@ def failures(tree, tests, *options):
     done = subprocess.run(
         [*command, *options, *tests], cwd=tree, env=environment, check=False, stdout=subprocess.PIPE, text=True
     )
-    status, accepted = done.returncode, read_accepted(ACCEPTED.read_text("utf-8"))
+    status = done.returncode
     cache = tree / ".pytest_cache" / "v" / "cache" / "lastfailed"
     failed = set(json.loads(cache.read_text("utf-8"))) if cache.exists() else set()
     if status != (pytest.ExitCode.TESTS_FAILED if failed else pytest.ExitCode.OK):
@@ -68,8 +68,8 @@ def failures(tree, tests, *options):
     return failed
 
 
-def read_accepted(text):
-    entries = tomllib.loads(text).get("accepted", [])
+def read_accepted(text, release):
+    entries = tomllib.loads(text).get(release, [])
     if lacking := [entry for entry in entries if not entry.get("reason")]:
         raise ValueError(f"accepted failures need a reason: {lacking}")
     return [name for entry in entries for name in entry["tests"]]
@@ -85,13 +85,14 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("paths", nargs="*", default=["tests"], help="files or folders of the release's tests")
     parser.add_argument("--jobs", default="0", help="the number of worker processes")
-    parser.add_argument("--release", default=[*COMMITS][-1], choices=COMMITS, help="the list is that of the latest")
+    parser.add_argument("--release", default=[*COMMITS][-1], choices=COMMITS, help="by default the latest")
     given = parser.parse_args()
 
     def selected(names):
         return [name for name in names if any(covers(path, name) for path in given.paths)]
 
-    accepted, workers = selected(read_accepted(ACCEPTED.read_text("utf-8"))), ("-n", given.jobs, "--dist=worksteal")
+    accepted = selected(read_accepted(ACCEPTED.read_text("utf-8"), given.release))
+    workers = ("-n", given.jobs, "--dist=worksteal")
     with tempfile.TemporaryDirectory() as folder:
         try:
             tree = check_out(COMMITS[given.release], Path(folder), ".")
@@ -103,10 +104,11 @@ def main():
         tests, examples = selected(public_tests(tree)), selected(EXAMPLES)
         if not tests and not examples:
             parser.error(f"{given.release} has no public tests in {' '.join(given.paths)}")
-        failed = failures(tree, tests, "--tier=quick", *workers) | failures(tree, examples, *workers)
+        failed = failures(tree, tests, accepted, "--tier=quick", *workers)
+        failed |= failures(tree, examples, accepted, *workers)
         # These compare the whole text of a timeout of 30 ms, which is longer if a stall has delayed the connection.
         if timed := {name for name in failed if covers("tests/rpc/client/test_deadlines.py", name)}:
-            failed = (failed - timed) | failures(tree, sorted(timed))
+            failed = (failed - timed) | failures(tree, sorted(timed), accepted)
     found = problems(failed, accepted)
     print(*found, f"{given.release}: {len(failed)} failures, {len(found)} differences from {ACCEPTED.name}", sep="\n")
     return bool(found)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-COMMITS = {"0.2.0": "491ac745", "0.3.0": "b30e306e", "0.4.0": "8540d4d1"}
+COMMITS = {"0.2.0": "491ac745", "0.3.0": "b30e306e", "0.4.0": "8540d4d1", "0.5.0": "1ac8a93a"}
 """The commit of each release since 0.2.0, the oldest first."""
 
 
