@@ -14,7 +14,7 @@ application leaves before it has seen the status.
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
 from dataclasses import replace
 from enum import IntEnum
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.transport import PoolTransport, StreamSource
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.socket import Peer
-    from orbit_net._rpc.transport.timers import Timer
+    from orbit_net._rpc.transport.timers import Timer, Timers
     from orbit_net.errors import OrbitError
 
 
@@ -95,6 +95,9 @@ _exit_log: Final = LogRateLimiter(OUTAGE)
 
 MAX_SILENCE: Final = 30.0
 """Seconds that a call without a deadline gets for a status that may never come."""
+
+_SLOW_EXIT: Final = MAX_SILENCE
+"""Seconds after which an exit that goes on waiting logs a warning, as one that cancels its call does."""
 
 
 class ExitRule(NamedTuple):
@@ -569,7 +572,7 @@ class Call:
         unread: bool,
         dropped: bool,
     ) -> None:
-        """Wait for the status as long as ``rule`` allows.
+        """Wait for the status as long as ``rule`` allows. Warn once if that holds the application up for long.
 
         Args:
             rule: The result of :meth:`exit_rule`.
@@ -578,7 +581,8 @@ class Call:
             dropped: Whether the application has dropped the call, and so is not held up by further replies.
         """
         if rule is _WAIT and not dropped:
-            await read_status(None)
+            with _SlowExit(self, self._timers, self._method.path):
+                await read_status(None)
             return
         now = self._timers.now
         limit, seconds = DiscardLimit(now()), rule.timeout
@@ -593,7 +597,8 @@ class Call:
                 seconds = rule.after_reply
                 scope.deadline = now() + seconds
 
-        with scope:
+        warning = nullcontext() if dropped else _SlowExit(self, self._timers, self._method.path, scope)
+        with scope, warning:
             if unread:
                 discard(b"")
             await read_status(discard)
@@ -687,6 +692,42 @@ class Call:
         else:
             self._source.withdraw(self)
         self._source, self.recorder = NO_SOURCE, None
+
+
+class _SlowExit:
+    """Logs a warning if its block, the exit of a call, is still waiting after ``_SLOW_EXIT`` seconds.
+
+    It uses the channel's timers, so the exit gains no task, cancel scope or checkpoint. ``scope`` bounds the exit.
+    """
+
+    __slots__ = ("_call", "_due", "_path", "_scope", "_timer", "_timers")
+
+    def __init__(self, call: Call, timers: Timers, path: str, scope: anyio.CancelScope | None = None) -> None:
+        self._call = call
+        self._timers = timers
+        self._path = path
+        self._scope = scope
+        self._timer: Timer | None = None
+
+    def __enter__(self) -> None:
+        if self._timers._is_home():  # noqa: SLF001 - the timers are not thread-safe
+            self._due = self._timers.now() + _SLOW_EXIT
+            self._timer = self._timers.add(self._due, self)
+
+    def __exit__(self, *_: object) -> None:
+        if self._timer is not None:
+            self._timers.cancel(self._timer)
+
+    def expire(self) -> None:
+        """Log the warning, unless the exit is about to end: it then raises an error, or logs the cancellation."""
+        is_cancelled = self._scope is not None and self._scope.deadline <= self._due
+        if not is_cancelled and not self._call.ended:
+            _log.warning(
+                "still waiting for %s: its status did not arrive within %g s of leaving the call; "
+                "if the status is not needed, await aclose() before leaving",
+                self._path,
+                _SLOW_EXIT,
+            )
 
 
 class DiscardLimit:
