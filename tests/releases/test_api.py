@@ -7,8 +7,8 @@
     release, rename it to ``api-VERSION.txt`` and record again.
 ``internal-RELEASE.txt``
     Subjects in the list of that release that were never meant for users and are exempt.
-``defaults.txt``
-    The current literal defaults of public parameters. They may change; ``--record`` rewrites the file.
+
+``test_unreleased.py`` compares the default values.
 """
 
 from pathlib import Path
@@ -17,11 +17,10 @@ import pytest
 from website.reference import pages, public
 
 from support.api_check import apply_exemptions, find_breaks, read_lines
-from support.api_surface import default_lines, describe
+from support.api_surface import describe
 
 HERE = Path(__file__).parent
 UNRELEASED = HERE / "api-unreleased.txt"
-DEFAULTS = HERE / "defaults.txt"
 RECORD = "make record"
 LISTS = sorted(HERE.glob("api-*.txt"))
 
@@ -56,15 +55,6 @@ def test_every_new_public_name_is_in_a_recorded_api_baseline(current, request):
         write_lines(UNRELEASED, added.union(read_lines(UNRELEASED) if UNRELEASED.exists() else ()))
     else:
         assert not added, "\n".join([f"These would be public for ever. If you mean that, run {RECORD}", *sorted(added)])
-
-
-@pytest.mark.slow
-@pytest.mark.posix("the recorded default signals lack Ctrl-Break")
-def test_public_api_default_values_match_the_recorded_baseline(current, request):
-    defaults = sorted(default_lines(current))
-    if request.config.getoption("record"):
-        write_lines(DEFAULTS, defaults)
-    assert defaults == read_lines(DEFAULTS), f"A default has changed. If you mean that, run {RECORD}"
 
 
 def test_api_reference_shows_every_module_with_public_names():

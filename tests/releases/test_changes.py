@@ -22,7 +22,7 @@ from pathlib import Path
 import pytest
 
 import orbit_net
-from support.releases import COMMITS, ROOT, check_out
+from support.releases import COMMITS, ROOT, changelog_entries, check_out
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
@@ -44,10 +44,7 @@ def outputs(program):
 
 
 def entries(version):
-    sections = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
-    [section] = [one for one in sections if one.startswith(f"[{version}]")]
-    parts = [part for part in section.split("\n### ") if part.startswith("Changed")]
-    return [" ".join(entry.split()) for part in parts for entry in part.split("\n- ")[1:]]
+    return changelog_entries(version, "Changed")
 
 
 @pytest.mark.parametrize("version", PREVIOUS)

@@ -69,16 +69,6 @@ def _name_lines(path, owner, name, kind):
         yield f"call\t{path}\t{format_parameters(found)}"
 
 
-def default_lines(lines):
-    """Yield ``MODULE:NAME[.MEMBER]  PARAMETER  VALUE`` for each literal default of the ``call`` lines."""
-    for path in (line.split("\t")[1] for line in lines if line.startswith("call\t")):
-        for parameter in parameters(*locate(path)):
-            # Some numbers have a subclass that marks them as defaults.
-            is_number = isinstance(parameter.default, int | float) and not isinstance(parameter.default, enum.Enum)
-            if is_number or type(parameter.default) in (str, bytes, tuple):
-                yield f"{path}\t{parameter.name}\t{parameter.default!r}"
-
-
 def locate(path):
     """Return the module or class that holds ``MODULE:NAME[.MEMBER]``, and the last name."""
     module, _, dotted = path.partition(":")

@@ -1,11 +1,15 @@
-"""The source of earlier releases, from the git history."""
+"""The source of earlier releases, from the git history, and their entries in the changelog."""
 
 import io
+import os
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
 import pytest
+
+from support.timeouts import HANG
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {"0.2.0": "491ac745", "0.3.0": "b30e306e", "0.4.0": "8540d4d1", "0.5.0": "1ac8a93a"}
@@ -23,3 +27,20 @@ def check_out(commit, folder, *paths):
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder, filter="data")
     return folder
+
+
+def run_on(tree, module, given):
+    """Run a module of ``support`` with the package in the folder ``tree``, and return its output for an input."""
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(tree), str(ROOT / "tests")])}
+    command = [sys.executable, "-m", f"support.{module}"]
+    done = subprocess.run(command, input=given, cwd=tree, env=environment, capture_output=True, text=True, timeout=HANG)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def changelog_entries(version, heading=""):
+    """Return the entries of a version, each as one line: all, or those whose section starts with ``heading``."""
+    versions = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
+    [text] = [one for one in versions if one.startswith(f"[{version}]")]
+    sections = [one for one in text.split("\n### ") if one.startswith(heading)]
+    return [" ".join(entry.split()) for section in sections for entry in section.split("\n- ")[1:]]
