@@ -19,6 +19,9 @@ import pytest
 from support.releases import COMMITS, ROOT, check_out
 
 ACCEPTED = ROOT / "tests" / "releases" / "accepted-failures.toml"
+UPGRADING = ROOT / "docs" / "operations" / "upgrading.md"
+KINDS = ("wrong", "not public", "conflict")
+"""What an accepted failure may assert: a wrong result, a detail, or a result that conflicts with another release's."""
 PRIVATE = re.compile(r"\borbit_net(\.\w+)*(\.| import )_[a-z]")
 OMITTED = tuple(
     f"tests/{name}"
@@ -70,9 +73,25 @@ def failures(tree, tests, accepted, *options):
 
 def read_accepted(text, release):
     entries = tomllib.loads(text).get(release, [])
-    if lacking := [entry for entry in entries if not entry.get("reason")]:
-        raise ValueError(f"accepted failures need a reason: {lacking}")
+    for entry in entries:
+        check_entry(entry, release)
     return [name for entry in entries for name in entry["tests"]]
+
+
+def check_entry(entry, release):
+    """Raise ValueError unless an accepted failure has a reason and a kind, and users can read about its conflict."""
+    if not entry.get("reason") or entry.get("kind") not in KINDS:
+        raise ValueError(f"an accepted failure needs a reason, and a kind out of {KINDS}: {entry}")
+    if entry["kind"] != "conflict":
+        return
+    other, case = entry.get("with"), entry.get("case")
+    if other not in COMMITS.keys() - {release} or not case:
+        raise ValueError(f"a conflict needs another release as 'with', and a 'case': {entry}")
+    earlier, later = (one.removesuffix(".0") for one in COMMITS if one in (other, release))
+    heading = f"## Where {earlier} and {later} conflict"
+    section = UPGRADING.read_text("utf-8").partition(f"\n{heading}\n")[2].partition("\n## ")[0]
+    if not any(case in cell for cell in re.findall(r"^\| (.*?) \|", section, re.MULTILINE)):
+        raise ValueError(f"{UPGRADING.name} needs a row for {case!r} under {heading!r}: {entry}")
 
 
 def problems(failed, accepted):
