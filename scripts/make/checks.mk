@@ -26,6 +26,8 @@ THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rp
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
 CHANGES := tests/releases/test_changes.py
+# What a program prints on an older release changes only if the program is edited.
+RECENT_CHANGES := -k 'not 0.3.0 and not 0.4.0'
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 LONGEST := tests/cluster/|test_default_keepalive
@@ -57,7 +59,7 @@ slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed nod
 	diff .venv/quick-cases .venv-full/quick-cases
 
 upgrade: .venv-full/installed ## run the previous release's examples and public tests, and a program for each change: TESTS=path FROM=0.4.0
-	$(if $(TESTS),,$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES))
+	$(if $(TESTS),,$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES) $(call pick,$(RECENT_CHANGES)))
 	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) $(TESTS)
 
 floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
