@@ -2,40 +2,105 @@
 
 A hook may look values up, pass them on, or exit on an unknown one, so a node must not call it with made-up data. It
 gets placeholders instead, which it can copy and move. Any other use of one ends the call.
+
+A hook may also keep a placeholder, such as in a log record that another thread formats. So a placeholder ends only the
+call of its own probe. Afterwards, and in every other thread, it is *inert*: an empty mapping that prints as its path.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Self
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from orbit_net._cluster.actors.durable.definition import ActorDefinition
 
 WHOLE: Final = "state"
 """The path for a step whose effect is unknown."""
+_EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
 class _Used(BaseException):
     """Not an Exception, which a hook might take for an invalid value."""
 
 
+class _Probe:
+    """The lifetime of one call of the hook."""
+
+    def __init__(self) -> None:
+        self.thread: int | None = threading.get_ident()
+        """The thread that makes the call, or None once it has ended."""
+
+
 @Mapping.register  # so that a mapping pattern uses it
 class _Placeholder:
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, probe: _Probe) -> None:
         self._path = path
+        self._probe = probe
 
-    def _use(self, *_: object) -> Any:
-        raise _Used(self._path)
+    def _use(self) -> None:
+        """End the probe's call, unless the placeholder is inert."""
+        if self._probe.thread == threading.get_ident():
+            raise _Used(self._path)
+
+    def __repr__(self) -> str:
+        return f"<placeholder for {self._path}>"
 
     def __deepcopy__(self, _: object) -> Self:
         return self
 
-    __getattr__ = __getitem__ = __setitem__ = __delitem__ = __iter__ = __len__ = __contains__ = _use
-    __eq__ = __lt__ = __le__ = __gt__ = __ge__ = __hash__ = __str__ = __format__ = __index__ = __round__ = _use
-    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = __floordiv__ = __mod__ = _use
-    __class__: Any = property(_use)  # for isinstance()
+    def __reduce__(self) -> tuple[type[str], tuple[str]]:
+        return str, (self._text(),)
+
+    def __eq__(self, other: object) -> bool:
+        self._use()
+        return self is other
+
+    def __hash__(self) -> int:
+        self._use()
+        return id(self)
+
+    def __getattr__(self, name: str) -> Any:
+        self._use()
+        return getattr(_EMPTY, name)
+
+    def __getitem__(self, name: object) -> NoReturn:
+        self._use()
+        raise KeyError(name)
+
+    def __iter__(self) -> Iterator[str]:
+        self._use()
+        return iter(_EMPTY)
+
+    def __contains__(self, _: object) -> bool:
+        self._use()
+        return False
+
+    def __len__(self) -> int:
+        self._use()
+        return 0
+
+    def _text(self, *_: object) -> str:
+        self._use()
+        return repr(self)
+
+    def _class(self) -> type:
+        self._use()
+        return type(self)
+
+    def _unsupported(self, *_: object) -> Any:
+        self._use()
+        raise TypeError(f"{self!r} has no value: upgrade_state got it from a node that was looking for its steps")
+
+    __str__ = __format__ = _text
+    __setitem__ = __delitem__ = __lt__ = __le__ = __gt__ = __ge__ = __index__ = __round__ = _unsupported
+    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = __floordiv__ = __mod__ = _unsupported
+    __class__: Any = property(_class)  # for isinstance()
 
 
 def _recording(state: dict[str, _Placeholder], read: set[str]) -> dict[str, Any]:
@@ -74,9 +139,17 @@ class Effect(NamedTuple):
 
 def effect_of(definition: ActorDefinition, version: int, sample: Any = None) -> Effect:
     """Return the effect of the step from ``version`` on a state with the fields of ``sample``, if they are known."""
-    before = {name: _Placeholder(f"state.{name}") for name in sample} if isinstance(sample, dict) else {}
+    probe = _Probe()
+    try:
+        return _effect(definition, version, sample, probe)
+    finally:
+        probe.thread = None
+
+
+def _effect(definition: ActorDefinition, version: int, sample: Any, probe: _Probe) -> Effect:
+    before = {name: _Placeholder(f"state.{name}", probe) for name in sample} if isinstance(sample, dict) else {}
     read: set[str] = set()
-    state = _recording(before, read) or _Placeholder(WHOLE)
+    state = _recording(before, read) or _Placeholder(WHOLE, probe)
     try:
         after = definition.upgrade_step(state, version) if definition.has_hook else state
         inspected = read & before.keys()
