@@ -11,6 +11,7 @@ from orbit_net._cluster.actors.durable.migration import migrate_page, retire
 from orbit_net._cluster.actors.durable.repair import Repair, apply
 from orbit_net._cluster.actors.durable.schema_guard import history_in, reminder_methods
 from orbit_net._cluster.actors.durable.schemas import interface_of
+from orbit_net._cluster.state.store import Write
 from support.scripted_actors import run, scripted
 
 
@@ -48,6 +49,23 @@ async def put(cluster, kind, key=None, **values):
 async def balance(cluster, kind):
     """Return the field ``balance``."""
     return await run(cluster.actor(kind), lambda self: self.state.balance)
+
+
+def overwrite(store, name, data):
+    """Replace the data of a record."""
+    store.apply([Write(name, store.records[name].version, 0, data)])
+
+
+def as_written_by(release, store, guessed=()):
+    """Turn the type's record into that of a release. 0.5.0 has ``guessed`` the steps of some versions."""
+    history = json.loads(store.records["#schema/Box"].data)
+    steps = history.pop("steps")
+    if release == "0.5.0":
+        for version in guessed:
+            steps[str(version)]["converts"] = ["state"]
+        keys = ("sample", "converts", "suspects")
+        history["steps"] = {version: {key: one[key] for key in keys} for version, one in steps.items()}
+    overwrite(store, "#schema/Box", json.dumps(history).encode())
 
 
 async def check(store, old, new, *, reads_actors=True):

@@ -108,7 +108,7 @@ class Check:
         if old.states is not None:
             found = found.for_reminders(schema, old.reminders)
         found = found.after_approval(schema)
-        history, gaps = review_steps(found.history, definition, schema)
+        history, gaps, unseen = review_steps(found.history, definition, schema)
         self.histories[name] = history
         self.errors[name] += found.errors(name, self._option, old.reminders)
         findings = [
@@ -146,6 +146,7 @@ class Check:
                 self._fail(name, history, hook_leftovers(history, definition, schema))
             else:
                 self._warn(name, hook_leftovers(history, definition, schema))
+            self._warn(name, unseen)
             self.warnings[name] += _reused_versions(name, old, schema)
         self._warn(name, hook_warnings(History() if self.errors[name] else history, definition))
         if previous is not None and not self.errors[name]:

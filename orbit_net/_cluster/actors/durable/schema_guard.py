@@ -280,11 +280,13 @@ class SchemaGuard:
             found = await review(store, name, schema)
             if errors := found.errors(name):
                 raise _incompatible(errors)
-            history, gaps = review_steps(found.history, definition, schema)
+            history, gaps, unseen = review_steps(found.history, definition, schema)
             warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(history, definition)]
             certain = [one for one in gaps if not one.changes]  # the others need a sample
-            if (expected := expected_gaps(history, definition, certain)) and await has_actors(store, name):
-                warnings += [gap_text(name, one) for one in expected]
+            of_old_actors = [gap_text(name, one) for one in expected_gaps(history, definition, certain)]
+            of_old_actors += [text_of(name, one) for one in unseen]
+            if of_old_actors and await has_actors(store, name):
+                warnings += of_old_actors
             history = history.starting(schema)
             if await save(store, name, found.record, history):
                 for warning in warnings:
@@ -314,7 +316,7 @@ class SchemaGuard:
         schema, record = self.schemas[name], await store.load(record_of(name))
         if record is None or record.version != self._versions.get(name):
             with suppress(Incompatible):
-                history, gaps = review_steps(history_in(record, name), self.definitions[name], schema)
+                history, gaps, _ = review_steps(history_in(record, name), self.definitions[name], schema)
                 self._adopt(name, history, gaps)
                 if record is not None and history.has(schema):
                     self._versions[name] = record.version

@@ -5,6 +5,10 @@ Its stored form is the record ``#schema/Type``, or an entry of a schema file::
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
 The optional field ``steps`` has a :class:`Step` for each earlier version. 0.4.0 drops it when it writes.
+
+0.5.0 stores ``"converts":["state"]`` both for a step that it has seen and for one that it has guessed. So a record
+adds ``"certain":true`` to the former, which 0.5.0 drops when it writes. A schema file needs no such mark, since a
+wrong guess fails the check that would write it.
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.durable.schema_rules import RULES, Finding, Verdict, check_form, compare
 from orbit_net._cluster.actors.durable.schemas import digest, state_part
+from orbit_net._cluster.actors.durable.step_probe import WHOLE
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -38,11 +43,31 @@ class Step(NamedTuple):
         sample: A state of that version, or None if its schema is unknown.
         converts: The paths that ``upgrade_state`` has used in it; only ``state`` if they are unknown.
         suspects: The paths whose name has changed with the version.
+        is_certain: Whether ``converts`` is known to be no guess.
     """
 
     sample: Any = None
     converts: tuple[str, ...] = ()
     suspects: tuple[str, ...] = ()
+    is_certain: bool = True
+
+    @property
+    def is_opaque(self) -> bool:
+        """Whether the step converts something, but its paths are unknown."""
+        return self.converts == (WHOLE,)
+
+    def without_paths(self) -> Step:
+        """Return only the fact that the step exists. Without a sample, a hook that merely copies the state has one."""
+        if not self.converts:
+            return Step()
+        return Step(converts=(WHOLE,), is_certain=self.is_certain and self.sample is not None)
+
+    def to_json(self, *, is_marked: bool) -> dict[str, Any]:
+        """Return the stored form. ``is_marked`` is for a record, as opposed to a file."""
+        stored = {"sample": self.sample, "converts": self.converts, "suspects": self.suspects}
+        if is_marked and self.is_opaque and self.is_certain:
+            stored["certain"] = True
+        return stored
 
 
 class Entry(NamedTuple):
@@ -214,11 +239,7 @@ class History:
         if not self.has(schema):
             entries.append(Entry(schema))
         # After a rollback, the next release may use these versions for other conversions.
-        undone = {
-            version: Step(converts=("state",) * bool(one.converts))
-            for version, one in self.steps.items()
-            if version >= schema["version"]
-        }
+        undone = {version: one.without_paths() for version, one in self.steps.items() if version >= schema["version"]}
         return History(tuple(entries), digest(schema), self.epoch + 1, self.approved, {**self.steps, **undone})
 
     def migrated(self, schema: ActorSchema, *, has_unknown: bool, methods: Collection[str] | None) -> History:
@@ -255,7 +276,7 @@ class History:
         """Return a history that fits a record, and the number of schemas that it has lost although they matter."""
         history, lost = self if _fits(self) else self.without_redundant(), 0
         if len(history.encode()) > MAX_BYTES:
-            steps = {version: Step(converts=("state",) * bool(one.converts)) for version, one in self.steps.items()}
+            steps = {version: one.without_paths() for version, one in self.steps.items()}
             history = replace(history, steps=steps)
         while history.entries and not _fits(history):
             history, lost = replace(history, entries=history.entries[1:]), lost + 1
@@ -265,20 +286,24 @@ class History:
         """Return the data of the record."""
         schemas = [one.to_json() for one in self.entries]
         fields = {"schemas": schemas, "started": self.started, "epoch": self.epoch, "approved": self.approved}
-        return json.dumps({"format": FORMAT, **fields, **self.step_fields()}, separators=(",", ":")).encode()
+        steps = self.step_fields(is_marked=True)
+        return json.dumps({"format": FORMAT, **fields, **steps}, separators=(",", ":")).encode()
 
-    def step_fields(self) -> dict[str, Any]:
+    def step_fields(self, *, is_marked: bool = False) -> dict[str, Any]:
         """Return the field ``steps``, unless it is empty."""
-        steps = {str(version): one._asdict() for version, one in self.steps.items()}
+        steps = {str(version): one.to_json(is_marked=is_marked) for version, one in self.steps.items()}
         return {"steps": steps} if steps else {}
 
 
-def read_steps(stored: Mapping[str, Any]) -> dict[int, Step]:
-    """Return the steps of a parsed history."""
-    return {
-        int(version): Step(one["sample"], tuple(map(str, one["converts"])), tuple(map(str, one["suspects"])))
-        for version, one in stored.get("steps", {}).items()
-    }
+def read_steps(stored: Mapping[str, Any], *, is_marked: bool = False) -> dict[int, Step]:
+    """Return the steps of a parsed history. ``is_marked`` is for a record, as opposed to a file."""
+    steps = {}
+    for version, one in stored.get("steps", {}).items():
+        step = Step(one["sample"], tuple(map(str, one["converts"])), tuple(map(str, one["suspects"])))
+        if is_marked and step.is_opaque:
+            step = step._replace(is_certain="certain" in one)
+        steps[int(version)] = step
+    return steps
 
 
 def _fits(history: History) -> bool:
@@ -291,9 +316,8 @@ def decode_history(data: bytes) -> History:
         stored = read_json(data)
         if stored["format"] == FORMAT:
             entries = tuple(read_entry(one["shape"], one["accepted"]) for one in stored["schemas"])
-            return History(
-                entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]), read_steps(stored)
-            )
+            steps = read_steps(stored, is_marked=True)
+            return History(entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]), steps)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise ValueError("it is damaged") from None
     raise ValueError(f"it has format {stored['format']!r:.20}, and this release reads only {FORMAT}")

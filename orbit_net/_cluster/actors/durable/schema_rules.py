@@ -60,6 +60,11 @@ RULES: Final = {
         "schema_version is raised without a step in upgrade_state",
         "if a unit or meaning has changed, add the step, and set strict_upgrades = True",
     ),
+    "unseen": Rule(
+        _WARNING,
+        "a step that upgrade_state may have had cannot be found",
+        "if a conversion of that version was deleted, restore it; otherwise none",
+    ),
     "unused": Rule(_WARNING, "upgrade_state has a step that never runs", "raise schema_version by one for each step"),
     "caller": Rule(
         _WARNING,
@@ -126,6 +131,7 @@ class Finding(NamedTuple):
         field: For an added field, its old class and its name; for a removed one, its new class and its name.
         target: For a renamed field, its new path.
         is_alike: Whether a renamed field keeps its class and its type.
+        wider: For a widened number, its new type.
     """
 
     rule: str
@@ -135,6 +141,7 @@ class Finding(NamedTuple):
     field: tuple[str, str] = ("", "")
     target: str = ""
     is_alike: bool = False
+    wider: str = ""
 
     @property
     def remedy(self) -> str:
@@ -409,7 +416,7 @@ class _Comparison:
         elif old.kind in _OBJECTS:
             yield from self._object(old, new, path, tagged=tagged)
         elif (old.kind, new.kind) in _WIDER:
-            yield _retyped(old, new, path)._replace(rule="widened")
+            yield _retyped(old, new, path)._replace(rule="widened", wider=new.kind)
         elif old.kind != new.kind:
             is_json = old.kind in ("None", "bool", "int", "float", "str")
             if not (is_json and new.kind == "Any"):

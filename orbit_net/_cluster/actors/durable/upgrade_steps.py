@@ -6,6 +6,28 @@ history keeps the fields that it has used. A later class must convert those too.
 unconverted record may pass. A step that the store has never seen is required only by ``strict_upgrades``: a correct
 class may have raised its version without one.
 
+For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
+
+    if version == 1:
+        data["balance"] = data["balance"] / 100
+    if version == 2:
+        data = {name: value for name, value in data.items() if value is not None}
+
+1. Version 2 starts. The probe of step 1 ends at the division, so the history records that it converts
+   ``state.balance``.
+2. Version 3 starts. No placeholder is None, so step 2 has no effect on them, and is recorded as converting nothing.
+   It still runs on every record.
+3. A later class loses step 1. Its probe no longer uses ``state.balance``, which is a gap. A record of version 1 fails
+   and stays as it is, until the step is back or an operator accepts the gap. Records of version 2 are read.
+4. A later class loses step 2. There is no evidence of that, so nothing fails.
+
+A probe therefore has three outcomes. It *sees* a step that uses a field. It *rules out* a step if the hook returns the
+state without touching it. Otherwise it cannot tell, as for step 2.
+
+0.4.0 records no steps, so its schemas only suggest one: the version that first had a hook probably needed it. That is
+a guess. If the probe does not see the step, it becomes a warning, unless the hook is gone, or a new version arrives
+whose probe rules the step out.
+
 Only ``state check`` runs the hook on samples.
 """
 
@@ -70,6 +92,20 @@ class Gap(NamedTuple):
         return any(_is_left(one, before, after) for one in self.changes)
 
 
+class StepReview(NamedTuple):
+    """The steps of a class, compared with those of a history.
+
+    Attributes:
+        history: The history with the steps of the class.
+        gaps: The gaps that no operator has accepted.
+        warnings: A finding for each guessed step that the probe does not see. The history no longer has those.
+    """
+
+    history: History
+    gaps: list[Gap]
+    warnings: list[Finding]
+
+
 def _names(path: str) -> list[str]:
     return re.sub(r"\[\w*\]", "", path).split(".")
 
@@ -114,6 +150,11 @@ def _has_step(definition: ActorDefinition, version: int, sample: Any = None) -> 
     return bool(effect_of(definition, version, sample).paths)
 
 
+def _may_have_step(definition: ActorDefinition, version: int) -> bool:
+    """Return whether the hook touches the state at all. Without a sample, the state itself is a placeholder."""
+    return _has_step(definition, version, sample=None)
+
+
 def _has_unused_step(definition: ActorDefinition) -> bool:
     return _has_step(definition, definition.version) and not _has_step(definition, definition.version + 1)
 
@@ -138,44 +179,97 @@ def _unambiguous(renames: list[Finding]) -> list[Finding]:
     ]
 
 
-def _was_converted(history: History, version: int, old: ActorSchema | None, schema: ActorSchema) -> bool:
-    """Return whether a release under 0.4.0, which records no steps, has evidently needed one for a version."""
+def _last_schema(history: History, version: int) -> ActorSchema | None:
+    schemas = [*(one.schema for one in history.entries), history.previous]
+    return next((one for one in reversed(schemas) if one is not None and one["version"] == version), None)
+
+
+def _first_hook_changes(history: History, version: int) -> list[Finding] | None:
+    """Return the changes from a version to the next, or None unless the next was the first one with a hook."""
     hooked = [one.schema for one in history.entries if one.schema["version"] > 1 and "hook" not in one.schema]
-    first, previous = min(hooked, key=lambda one: one["version"], default=None), history.previous or schema
+    first = min(hooked, key=lambda one: one["version"], default=None)
     if first is None or first["version"] != version + 1:
+        return None
+    return _changes(_last_schema(history, version) or first, first)
+
+
+def _retypings(changes: Iterable[Finding]) -> list[Finding]:
+    """Drop the changes for which a hook may only have filled in defaults."""
+    return [one for one in changes if one.rule not in ("added", "removed")]
+
+
+def _is_suggested(history: History, version: int, schema: ActorSchema) -> bool:
+    """Return whether the schemas suggest a step that is not recorded, as none is under 0.4.0."""
+    changes = _first_hook_changes(history, version)
+    if changes is None:
         return False
-    rules = {one.rule for one in _changes(old or first, first)}
-    is_retyped = bool(rules - {"added", "removed"})  # otherwise the hook may only have filled in defaults
-    if "hook" in schema:
-        return "hook" not in previous or is_retyped or not rules
-    return schema["version"] > version + 1 and (is_retyped or (not rules and schema["version"] > previous["version"]))
+    previous = history.previous or schema
+    is_retyped = bool(_retypings(changes))
+    if "hook" in schema:  # the mark of a class without one
+        return "hook" not in previous or is_retyped or not changes
+    is_raised = schema["version"] > previous["version"]
+    return schema["version"] > version + 1 and (is_retyped or (is_raised and not changes))
 
 
 def _first_step(history: History, definition: ActorDefinition, version: int, schema: ActorSchema) -> Step:
     """Return what the schemas show of a step that is not recorded, or was rolled back."""
-    schemas = [one.schema for one in history.entries]
-    own = [one for one in (*schemas, history.previous) if one is not None and one["version"] == version]
-    sample = sample_of(own[-1]) if own else None
-    if version in history.steps:
-        converts = history.steps[version].converts
-    else:
-        converts = (WHOLE,) * _was_converted(history, version, own[-1] if own else None, schema)
+    own = _last_schema(history, version)
+    sample = None if own is None else sample_of(own)
     is_new = (history.previous or schema)["version"] <= version
-    is_misnumbered = (
-        is_new and _has_unused_step(definition) and effect_of(definition, definition.version, sample).needed
-    )
-    if definition.is_strict or (is_misnumbered and version + 1 == definition.version):
-        converts = converts or (WHOLE,)
-    latest = _changes(own[-1], schema) if own and is_new else []
+    latest = _changes(own, schema) if own is not None and is_new else []
     renamed = {one.path for one in _renames(history, version, schema) if one in latest}
-    return Step(sample, converts, tuple(sorted(renamed)))
+    step = history.steps.get(version, Step())._replace(sample=sample, suspects=tuple(sorted(renamed)))
+    if definition.is_strict:
+        return step._replace(converts=step.converts or (WHOLE,))
+    if step.converts:
+        # The class that was rolled back has returned. Its step exists, and need not convert what it never did.
+        has_returned = history.has(schema) and _has_step(definition, version, sample)
+        return step._replace(converts=()) if has_returned else step
+    is_misnumbered = (
+        is_new
+        and version + 1 == definition.version
+        and _has_unused_step(definition)
+        and effect_of(definition, definition.version, sample).needed
+    )
+    if is_misnumbered or (version not in history.steps and _is_suggested(history, version, schema)):
+        return step._replace(converts=(WHOLE,), is_certain=False)
+    return step
 
 
-def _has_steps(history: History, definition: ActorDefinition, version: int, sample: Any) -> bool:
-    """Return whether the hook has all steps from a version to the next one that was deployed."""
+def _is_unfounded_in_record(history: History, definition: ActorDefinition, version: int) -> bool:
+    """Return whether a step that 0.5.0 has recorded may be its guess, and nothing else speaks for a refusal."""
+    changes = _first_hook_changes(history, version)
+    if changes is None or all(one.schema["version"] <= version + 1 for one in history.entries):
+        return False  # 0.5.0 has guessed only the first step, and only for a later version
+    if _may_have_step(definition, version):
+        return True
+    # The step never existed, or it is deleted. Keep the refusal if that could turn cents into euros: a step for a
+    # float is recorded with its path, and an unreadable value fails by itself, but Decimal() leaves an opaque step.
+    retypings = _retypings(changes)
+    return bool(retypings) and all(one.verdict is Verdict.FAILURE or one.wider == "float" for one in retypings)
+
+
+def _is_unfounded(history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: Step) -> bool:
+    """Return whether a step that the probe does not see is only a guess, which must not fail a record."""
+    if step.is_certain or not step.converts or definition.is_strict or not definition.has_hook:
+        return False
+    if _has_step(definition, version, step.sample):
+        return False
+    running = (history.previous or schema)["version"]
+    if not history.steps.get(version, Step()).converts:  # the guess is that of _first_step
+        is_new_version = schema["version"] > running and not history.has(schema)
+        return not is_new_version or _may_have_step(definition, version)
+    if running <= version:  # it was rolled back
+        return history.has(schema) and _may_have_step(definition, version)
+    return _is_unfounded_in_record(history, definition, version)
+
+
+def _may_have_steps(history: History, definition: ActorDefinition, version: int, sample: Any) -> bool:
+    """Return whether the hook may have all steps from a version to the next one that was deployed."""
     later = [one.schema["version"] for one in history.entries if one.schema["version"] > version]
     skipped = range(version + 1, min([definition.version, *later]))
-    return _has_step(definition, version, sample) and all(_has_step(definition, one) for one in skipped)
+    has_first = _has_step(definition, version, sample) if definition.is_strict else _may_have_step(definition, version)
+    return has_first and all(_may_have_step(definition, one) for one in skipped)
 
 
 def _gap(history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: Step) -> Gap | None:
@@ -194,15 +288,23 @@ def _gap(history: History, definition: ActorDefinition, schema: ActorSchema, ver
     return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes)) if changes else None
 
 
-def review_steps(history: History, definition: ActorDefinition, schema: ActorSchema) -> tuple[History, list[Gap]]:
-    """Return the history with the steps of a class, and the gaps that no operator has accepted."""
-    steps, gaps, approved = dict(history.steps), [], history.approved
+def review_steps(history: History, definition: ActorDefinition, schema: ActorSchema) -> StepReview:
+    """Probe the steps of a class, and compare them with those of a history."""
+    steps, approved = dict(history.steps), history.approved
+    gaps: list[Gap] = []
+    warnings: list[Finding] = []
     recent = range(max(1, definition.version - MAX_SCHEMAS), definition.version)
     for version in sorted({*steps, *recent, *(one.schema["version"] for one in history.entries)}):
         if version >= definition.version:
             continue
         is_known = version in steps and (history.previous or schema)["version"] > version
         step = steps[version] if is_known else _first_step(history, definition, version, schema)
+        if _is_unfounded(history, definition, schema, version, step):
+            step = step._replace(converts=())
+            if any(one["version"] <= version for one in history.stored):
+                example = f"the values of version {version} are read as the hook returns them"
+                warnings.append(Finding("unseen", "state", example))
+        step = step._replace(is_certain=True)  # later starts must not judge it again, when this class is no longer new
         if (gap := _gap(history, definition, schema, version, step)) is not None and (
             gap.code in approved or history.accepts_no_hook(version, schema)
         ):
@@ -217,7 +319,7 @@ def review_steps(history: History, definition: ActorDefinition, schema: ActorSch
             if needed != {WHOLE} or not step.converts:
                 step = step._replace(converts=tuple(sorted(needed)))
         steps[version] = step
-    return replace(history, steps=steps, approved=approved), gaps
+    return StepReview(replace(history, steps=steps, approved=approved), gaps, warnings)
 
 
 def expected_gaps(history: History, definition: ActorDefinition, gaps: Iterable[Gap]) -> list[Gap]:
@@ -257,7 +359,7 @@ def hook_failures(history: History, definition: ActorDefinition, schema: ActorSc
                 if one.verdict is Verdict.FAILURE and not isinstance(after, Exception):
                     is_shown = isinstance(result, Mismatch) and _names(result.path)[:2] == _names(one.path)[:2]
                     is_used = one.path in effect_of(definition, version, sample).paths  # perhaps only for some values
-                    is_trusted = _has_steps(history, definition, version, sample) and (is_used or not is_shown)
+                    is_trusted = _may_have_steps(history, definition, version, sample) and (is_used or not is_shown)
                     if not is_trusted and _is_left(one, leaves_of(sample), leaves_of(after)):
                         found.append(one)
     return list(dict.fromkeys(found))

@@ -11,7 +11,7 @@ import pytest
 from orbit_net._cluster.actors.durable.schema_rules import RULES
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net.actors import Actor, stored_as
-from support.purses import CENTS, EUROS, check, purse, put, to_euros
+from support.purses import CENTS, EUROS, as_written_by, balance, check, purse, put, to_euros
 from support.scripted_actors import run
 
 pytestmark = pytest.mark.anyio
@@ -172,8 +172,20 @@ async def test_json_name_keeps_the_value_of_a_renamed_protobuf_field(actor_clust
     assert await run(cluster.actor(new), lambda self: self.state.last.total) == 5
 
 
+async def test_restored_step_converts_the_actors_of_an_unseen_one(actor_cluster):
+    faulty, fixed = (purse(3, steps, balance=Decimal) for steps in ({2: dict}, {1: to_euros, 2: dict}))
+    cluster = await actor_cluster(CENTS, store=(store := MemoryStore()))
+    await put(cluster, CENTS, balance=1250)
+    for kind in (EUROS, faulty):
+        await cluster.restart(kind)
+    as_written_by("0.4.0", store)
+    await assert_advice(store, faulty, faulty, "unseen", "restore it")
+    await cluster.restart(fixed)
+    assert await balance(cluster, fixed) == Decimal("12.5")
+
+
 def test_every_remedy_is_applied_here():
-    applied = {"renamed-proto", *(one.id for one in CASES), *(one[0] for one in METHODS)}
+    applied = {"renamed-proto", "unseen", *(one.id for one in CASES), *(one[0] for one in METHODS)}
     assert applied == {name for name, rule in RULES.items() if rule.remedy != "nothing"}
 
 

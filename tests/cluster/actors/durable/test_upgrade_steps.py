@@ -4,16 +4,17 @@ import json
 import re
 import sys
 from copy import deepcopy
+from dataclasses import make_dataclass
 from decimal import Decimal
 
 import pytest
 
 from orbit_net._cluster.actors.durable.schema_guard import approve
+from orbit_net._cluster.actors.durable.schema_rules import RULES
 from orbit_net._cluster.state.memory import MemoryStore
-from orbit_net._cluster.state.store import Write
 from orbit_net.errors import InvocationFailed
-from support.purses import CENTS, EUROS, balance, check, migrate, purse, put, to_euros
-from support.scripted_actors import run
+from support.purses import CENTS, EUROS, as_written_by, balance, check, migrate, overwrite, purse, put, to_euros
+from support.scripted_actors import run, scripted
 
 pytestmark = pytest.mark.anyio
 
@@ -68,10 +69,7 @@ def deploy(actor_cluster, store):
     return deploy
 
 
-def overwrite(store, name, data):
-    store.apply([Write(name, store.records[name].version, 0, data)])
-
-
+UNSEEN = RULES["unseen"].change
 STRICT = {"strict_upgrades": True}
 GAPS = {
     "deleted hook": ([EUROS], purse(2, balance=Decimal), EUROS, 12.5),
@@ -182,6 +180,134 @@ async def test_accepted_deletion_of_a_hook_needs_no_second_acceptance(deploy, st
     assert await run(cluster.actor(bare), lambda self: self.state.total) is None
 
 
+def drop_nulls(data):
+    """A step that has no effect on placeholders."""
+    for name in [name for name, value in data.items() if value is None]:
+        del data[name]
+
+
+def drop_legacy_key(data):
+    """A step for a key that no recorded schema has."""
+    data.pop("legacy", None)
+
+
+def nothing(data):
+    """Leave the state untouched."""
+
+
+def retyping(step, kind):
+    """Return the versions 2 and 3 of a class whose first hook came with a new type for ``balance``."""
+    return purse(2, {1: step}, balance=kind), purse(3, {1: step, 2: rename}, total=kind)
+
+
+async def total(cluster, kind):
+    return await run(cluster.actor(kind), lambda self: self.state.total)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "step", "kind"),
+    [
+        *((release, step, Decimal) for release in ("0.4.0", "0.5.0") for step in (drop_nulls, drop_legacy_key)),
+        ("0.4.0", nothing, float),
+        ("0.4.0", nothing, Decimal),
+        ("0.5.0", nothing, float),
+    ],
+)
+async def test_unchanged_class_reads_its_actors_and_warns_once_of_an_unseen_step(
+    deploy, store, caplog, release, step, kind
+):
+    second, third = retyping(step, kind)
+    cluster = await deploy(second, third)
+    as_written_by(release, store, guessed=[1])
+    for reads_actors in (False, True):
+        errors, warnings = await check(store, third, third, reads_actors=reads_actors)
+        assert (errors, UNSEEN in warnings) == ("", True)
+    for _ in range(2):
+        await cluster.restart()
+        assert await total(cluster, third) == 1250
+    assert caplog.text.count(UNSEEN) == 1
+    assert not await migrate(cluster, store)
+
+
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+async def test_new_version_reads_the_actors_of_a_step_that_the_probe_cannot_see(deploy, store, release):
+    cluster = await deploy(*retyping(drop_nulls, Decimal))
+    as_written_by(release, store, guessed=[1])
+    await cluster.restart(fourth := purse(4, {1: drop_nulls, 2: rename, 3: note}, total=Decimal, note=str))
+    assert await total(cluster, fourth) == 1250
+
+
+async def test_class_that_0_4_0_has_rolled_back_reads_its_actors_again(deploy, store):
+    second, third = retyping(nothing, Decimal)
+    cluster = await deploy(second, third, second)
+    as_written_by("0.4.0", store)
+    await cluster.restart(third)
+    assert await total(cluster, third) == 1250
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "deployed", "step", "members"),
+    [
+        (None, 2, drop_nulls, {}),
+        ("0.5.0", 1, drop_nulls, {}),
+        ("0.5.0", 2, nothing, {}),
+        ("0.5.0", 2, drop_nulls, STRICT),
+        ("0.4.0", 2, drop_nulls, STRICT),
+    ],
+)
+async def test_deleted_step_that_is_recorded_or_required_fails_at_every_start(
+    deploy, store, release, deployed, step, members
+):
+    cluster = await deploy(*retyping(to_euros, Decimal)[:deployed])
+    if release:
+        as_written_by(release, store)
+    faulty = purse(3, {1: step, 2: rename}, members, total=Decimal)
+    for _ in range(2):
+        await cluster.restart(faulty)
+        with pytest.raises(InvocationFailed, match="version 1"):
+            await total(cluster, faulty)
+
+
+async def test_step_that_0_5_0_has_recorded_is_evidence_once_a_node_has_seen_it(deploy, store):
+    cluster = await deploy(*retyping(to_euros, Decimal))
+    as_written_by("0.5.0", store)
+    await cluster.restart()
+    await cluster.restart(faulty := retyping(drop_nulls, Decimal)[1])
+    with pytest.raises(InvocationFailed, match="version 1"):
+        await total(cluster, faulty)
+
+
+async def test_step_for_the_next_version_does_not_make_an_unseen_step_misnumbered(deploy):
+    release = purse(2, {1: drop_nulls, 2: rename}, balance=int)
+    assert await balance(await deploy(release), release) == 1250
+
+
+async def test_class_that_returns_after_a_rollback_may_leave_an_unrelated_field_behind(deploy):
+    old, new = purse(balance=int, fax=str), purse(2, {1: double}, balance=int, email=str)
+    cluster = await deploy(old)
+    await put(cluster, old, fax="1234")
+    for kind in (new, old, new):
+        await cluster.restart(kind)
+    assert await balance(cluster, new) == 2500
+
+
+async def test_class_that_returns_after_a_rollback_to_a_skipped_release_reads_its_actors(deploy):
+    third = noted(3, {1: double, 2: drop_nulls})
+    assert await balance(await deploy(third, noted(2, {1: double}), third), third) == 2500
+
+
+async def test_check_does_not_fail_a_narrower_type_whose_step_the_probe_cannot_see(deploy, store):
+    hook = classmethod(lambda cls, data, version: {name: one for name, one in data.items() if one is not None})
+    release = scripted(make_dataclass("Purse", [("balance", int, 0)]), schema_version=2, upgrade_state=hook)
+    cluster = await deploy()
+    errors, warnings = await check(store, CENTS, release, reads_actors=False)
+    assert (errors, "version 1" in warnings) == ("", True)
+    await cluster.restart(release)
+    assert await check(store, release, release, reads_actors=False) == ("", "")
+
+
 @pytest.mark.parametrize(
     ("earlier", "last", "fails"),
     [
@@ -196,9 +322,7 @@ async def test_accepted_deletion_of_a_hook_needs_no_second_acceptance(deploy, st
 )
 async def test_history_of_0_4_0_is_trusted_unless_a_conversion_is_deleted(deploy, store, earlier, last, fails):
     cluster = await deploy(*earlier)
-    history = json.loads(store.records["#schema/Box"].data)
-    del history["steps"]
-    overwrite(store, "#schema/Box", json.dumps(history).encode())
+    as_written_by("0.4.0", store)
     await cluster.restart(*last)
     assert bool(await migrate(cluster, store)) == fails
 
