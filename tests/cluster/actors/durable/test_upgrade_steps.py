@@ -204,7 +204,7 @@ async def total(cluster, kind):
     return await run(cluster.actor(kind), lambda self: self.state.total)
 
 
-@pytest.mark.slow
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     ("release", "step", "kind"),
     [
@@ -230,6 +230,7 @@ async def test_unchanged_class_reads_its_actors_and_warns_once_of_an_unseen_step
     assert not await migrate(cluster, store)
 
 
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
 async def test_new_version_reads_the_actors_of_a_step_that_the_probe_cannot_see(deploy, store, release):
     cluster = await deploy(*retyping(drop_nulls, Decimal))
@@ -246,7 +247,7 @@ async def test_class_that_0_4_0_has_rolled_back_reads_its_actors_again(deploy, s
     assert await total(cluster, third) == 1250
 
 
-@pytest.mark.slow
+@pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     ("release", "deployed", "step", "members"),
     [
@@ -270,6 +271,7 @@ async def test_deleted_step_that_is_recorded_or_required_fails_at_every_start(
             await total(cluster, faulty)
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_step_that_0_5_0_has_recorded_is_evidence_once_a_node_has_seen_it(deploy, store):
     cluster = await deploy(*retyping(to_euros, Decimal))
     as_written_by("0.5.0", store)
@@ -284,6 +286,7 @@ async def test_step_for_the_next_version_does_not_make_an_unseen_step_misnumbere
     assert await balance(await deploy(release), release) == 1250
 
 
+@pytest.mark.slow(all_loops=True)
 async def test_class_that_returns_after_a_rollback_may_leave_an_unrelated_field_behind(deploy):
     old, new = purse(balance=int, fax=str), purse(2, {1: double}, balance=int, email=str)
     cluster = await deploy(old)
