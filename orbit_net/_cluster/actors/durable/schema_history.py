@@ -301,7 +301,7 @@ def read_steps(stored: Mapping[str, Any], *, is_marked: bool = False) -> dict[in
     for version, one in stored.get("steps", {}).items():
         step = Step(one["sample"], tuple(map(str, one["converts"])), tuple(map(str, one["suspects"])))
         if is_marked and step.is_opaque:
-            step = step._replace(is_certain="certain" in one)
+            step = step._replace(is_certain=one.get("certain") is True)
         steps[int(version)] = step
     return steps
 
