@@ -12,9 +12,13 @@ from orbit_net._cluster.state.store import Write
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.purses import EUROS, balance, purse
+from support.release_deployments import AMOUNT, CONVERTED, WIDENED, deploy
+from support.releases import COMMITS, check_out, run_on
 from support.stored_actors import ACTORS
 
 RECORDS = Path(__file__).parent / "data" / "schemas-1.jsonl"
+CERTAIN = RECORDS.with_name("schemas-1-certain.json")
+"""The record after the deployments of ``CONVERTED``."""
 
 
 @pytest.mark.slow
@@ -48,3 +52,57 @@ async def test_recorded_steps_accept_the_same_hook_and_reject_a_missing_one(acto
         await balance(cluster, bare)
     await cluster.restart(EUROS)
     assert await balance(cluster, EUROS) == Decimal("12.5")
+
+
+def with_certain_step():
+    idle = {"format": 1, "schema": 1, "state": {"amount": AMOUNT, "owner": "Ann"}}
+    return [["#schema/Box", 1, 0, CERTAIN.read_text("utf-8")], ["Box/idle", 1, 0, json.dumps(idle)]]
+
+
+def history_of(records):
+    return next(json.loads(text) for name, _, _, text in records if name == "#schema/Box")
+
+
+async def assert_refused(records, design):
+    after, error = await deploy(records, [design])
+    assert "state accept Box/" in error
+    assert after[1:] == records[1:]
+
+
+UNSEEN = WIDENED[-1] | {"steps": [["drop nulls"], *WIDENED[-1]["steps"][1:]]}
+"""A class that has replaced the conversion by a step which the probe cannot see, and which leaves ``idle`` as it is."""
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_certain_step_accepts_the_same_hook_and_rejects_one_without_the_conversion():
+    records = with_certain_step()
+    assert history_of(records)["steps"]["1"]["certain"] is True
+    after, found = await deploy(records, CONVERTED[-1:])
+    assert (history_of(after), found) == (history_of(records), [AMOUNT, "Ann"])
+    await assert_refused(records, WIDENED[-1])
+    await assert_refused(records, UNSEEN)
+
+
+@pytest.mark.slow
+@pytest.mark.once
+@pytest.mark.anyio
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+async def test_rollback_reads_a_certain_step_and_the_next_upgrade_restores_its_mark(tmp_path, release):
+    records = with_certain_step()
+    given = json.dumps([records, CONVERTED[-1:]])
+    rolled_back, found = json.loads(run_on(check_out(COMMITS[release], tmp_path), "release_deployments", given))
+    assert found == [AMOUNT, "Ann"]
+    expected = history_of(records)
+    del expected["steps"]["1"]["certain"]
+    if release == "0.4.0":
+        del expected["steps"]
+    assert history_of(rolled_back) == expected
+
+    # Even without the mark, a new class cannot do without the step.
+    await assert_refused(rolled_back, WIDENED[-1] | {"steps": [*WIDENED[-1]["steps"], ["none"]]})
+
+    upgraded, found = await deploy(rolled_back, CONVERTED[-1:])
+    assert (history_of(upgraded), found) == (history_of(records), [AMOUNT, "Ann"])
+    await assert_refused(upgraded, WIDENED[-1])
+    await assert_refused(upgraded, UNSEEN)

@@ -129,6 +129,27 @@ def actor_class(design):
 # --- deployments -------------------------------------------------------------------------------------
 
 
+def store_of(records):
+    """Return a store with the records of a history."""
+    store = MemoryStore()
+    for actor, version, fence, text in records:
+        store.records[actor] = Record(actor, version, fence, text.encode())
+    return store
+
+
+def records_of(store):
+    """Return the records of a store as JSON values."""
+    return [[*record[:3], record.data.decode()] for record in store.records.values()]
+
+
+async def values_of(actor):
+    """Return the amount and the owner of an actor, or the text of its error."""
+    try:
+        return list(await actor.get())
+    except InvocationFailed as error:
+        return str(error)
+
+
 class Application:
     """Continues a history in place, and collects in ``faults`` each actor that does not have its values."""
 
@@ -141,9 +162,7 @@ class Application:
     async def run(self):
         """Start the class unchanged, as in an upgrade of orbit_net, and then deploy changes."""
         history = self._history
-        store = MemoryStore()
-        for actor, version, fence, text in history["records"]:
-            store.records[actor] = Record(actor, version, fence, text.encode())
+        store = store_of(history["records"])
         async with ActorCluster([self._class], store=store) as cluster:
             await self._read_all(cluster, "unchanged class")
             for number in range(DEPLOYMENTS):
@@ -151,7 +170,7 @@ class Application:
                 await self._write(cluster, fresh)
                 await self._deploy(cluster, fresh)
                 await self._read_all(cluster, f"deployment {number}")
-        history["records"] = [[*record[:3], record.data.decode()] for record in store.records.values()]
+        history["records"] = records_of(store)
         history["releases"].append(orbit_net.__version__)
 
     async def _write(self, cluster, fresh):
@@ -179,10 +198,7 @@ class Application:
 
     async def _read_all(self, cluster, occasion):
         for key, expected in self._history["actors"].items():
-            try:
-                found = list(await cluster.actor(self._class, key).get())
-            except InvocationFailed as error:
-                found = str(error)
+            found = await values_of(cluster.actor(self._class, key))
             if found != expected:
                 self.faults.append(f"{occasion}: {key} should be {expected}: {found}")
 
