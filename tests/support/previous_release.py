@@ -19,6 +19,9 @@ import pytest
 from support.releases import COMMITS, ROOT, check_out
 
 ACCEPTED = ROOT / "tests" / "releases" / "accepted-failures.toml"
+UPGRADING = ROOT / "docs" / "operations" / "upgrading.md"
+KINDS = ("wrong", "not public", "conflict")
+"""What an accepted failure may assert: a wrong result, a detail, or a result that conflicts with another release's."""
 PRIVATE = re.compile(r"\borbit_net(\.\w+)*(\.| import )_[a-z]")
 OMITTED = tuple(
     f"tests/{name}"
@@ -44,7 +47,7 @@ def public_tests(tree):
     return sorted(name for name, text in files.items() if not name.startswith(OMITTED) and not PRIVATE.search(text))
 
 
-def failures(tree, tests, *options):
+def failures(tree, tests, accepted, *options):
     """Run tests in ``tree``, and return the IDs of the cases that fail and of the files that cannot be imported."""
     if not tests:
         return set()
@@ -56,7 +59,7 @@ def failures(tree, tests, *options):
     done = subprocess.run(
         [*command, *options, *tests], cwd=tree, env=environment, check=False, stdout=subprocess.PIPE, text=True
     )
-    status, accepted = done.returncode, read_accepted(ACCEPTED.read_text("utf-8"))
+    status = done.returncode
     cache = tree / ".pytest_cache" / "v" / "cache" / "lastfailed"
     failed = set(json.loads(cache.read_text("utf-8"))) if cache.exists() else set()
     if status != (pytest.ExitCode.TESTS_FAILED if failed else pytest.ExitCode.OK):
@@ -68,11 +71,27 @@ def failures(tree, tests, *options):
     return failed
 
 
-def read_accepted(text):
-    entries = tomllib.loads(text).get("accepted", [])
-    if lacking := [entry for entry in entries if not entry.get("reason")]:
-        raise ValueError(f"accepted failures need a reason: {lacking}")
+def read_accepted(text, release):
+    entries = tomllib.loads(text).get(release, [])
+    for entry in entries:
+        check_entry(entry, release)
     return [name for entry in entries for name in entry["tests"]]
+
+
+def check_entry(entry, release):
+    """Raise ValueError unless an accepted failure has a reason and a kind, and users can read about its conflict."""
+    if not entry.get("reason") or entry.get("kind") not in KINDS:
+        raise ValueError(f"an accepted failure needs a reason, and a kind out of {KINDS}: {entry}")
+    if entry["kind"] != "conflict":
+        return
+    other, case = entry.get("with"), entry.get("case")
+    if other not in COMMITS.keys() - {release} or not case:
+        raise ValueError(f"a conflict needs another release as 'with', and a 'case': {entry}")
+    earlier, later = (one.removesuffix(".0") for one in COMMITS if one in (other, release))
+    heading = f"## Where {earlier} and {later} conflict"
+    section = UPGRADING.read_text("utf-8").partition(f"\n{heading}\n")[2].partition("\n## ")[0]
+    if not any(case in cell for cell in re.findall(r"^\| (.*?) \|", section, re.MULTILINE)):
+        raise ValueError(f"{UPGRADING.name} needs a row for {case!r} under {heading!r}: {entry}")
 
 
 def problems(failed, accepted):
@@ -85,13 +104,14 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("paths", nargs="*", default=["tests"], help="files or folders of the release's tests")
     parser.add_argument("--jobs", default="0", help="the number of worker processes")
-    parser.add_argument("--release", default=[*COMMITS][-1], choices=COMMITS, help="the list is that of the latest")
+    parser.add_argument("--release", default=[*COMMITS][-1], choices=COMMITS, help="by default the latest")
     given = parser.parse_args()
 
     def selected(names):
         return [name for name in names if any(covers(path, name) for path in given.paths)]
 
-    accepted, workers = selected(read_accepted(ACCEPTED.read_text("utf-8"))), ("-n", given.jobs, "--dist=worksteal")
+    accepted = selected(read_accepted(ACCEPTED.read_text("utf-8"), given.release))
+    workers = ("-n", given.jobs, "--dist=worksteal")
     with tempfile.TemporaryDirectory() as folder:
         try:
             tree = check_out(COMMITS[given.release], Path(folder), ".")
@@ -103,10 +123,11 @@ def main():
         tests, examples = selected(public_tests(tree)), selected(EXAMPLES)
         if not tests and not examples:
             parser.error(f"{given.release} has no public tests in {' '.join(given.paths)}")
-        failed = failures(tree, tests, "--tier=quick", *workers) | failures(tree, examples, *workers)
+        failed = failures(tree, tests, accepted, "--tier=quick", *workers)
+        failed |= failures(tree, examples, accepted, *workers)
         # These compare the whole text of a timeout of 30 ms, which is longer if a stall has delayed the connection.
         if timed := {name for name in failed if covers("tests/rpc/client/test_deadlines.py", name)}:
-            failed = (failed - timed) | failures(tree, sorted(timed))
+            failed = (failed - timed) | failures(tree, sorted(timed), accepted)
     found = problems(failed, accepted)
     print(*found, f"{given.release}: {len(failed)} failures, {len(found)} differences from {ACCEPTED.name}", sep="\n")
     return bool(found)
