@@ -35,7 +35,7 @@ _SMOOTHING: Final = 1 / 32
 _PROBE: Final = 0.25
 """The share of the concurrency at which latency must have halved. The margin covers a backlog that still drains."""
 _RETRY: Final = 4.0
-"""Timeouts after which a limit that has stopped helping is tried again. A try itself takes about as long."""
+"""Timeouts without a fast call after which a limit is tried again. A try itself takes about as long."""
 
 
 class AdaptiveLimit(RunningLimit):
@@ -60,7 +60,8 @@ class AdaptiveLimit(RunningLimit):
         """Of the calls that have waited too long under the limit, since the last one that has not."""
         self._unhelped = 0
         self._has_helped = False
-        self._retry_at = inf
+        self._failing_since = inf
+        """The time of the last fast call, or of the end of the last limit."""
 
     def enter(self, call: object, source: object, now: float, timeout: float) -> int:
         """Admit a call and return the concurrency with it, or reject it and return 0. ``timeout`` may be infinite."""
@@ -102,12 +103,12 @@ class AdaptiveLimit(RunningLimit):
         if call.waited <= _SLOW * call.timeout:
             self._has_slowed = False
             self._misses = 0
-            self._retry_at = inf
+            self._failing_since = now
             if concurrency >= self._fast_concurrency or now - self._fast_at > call.timeout:
                 self._fast_concurrency, self._fast_at = concurrency, now
         elif not call.is_miss:
             self._has_slowed = True
-        elif self._has_slowed or now > self._retry_at:
+        elif self._has_slowed or (self._has_helped and now - self._failing_since > _RETRY * latency):
             self._misses += 1
             if self._misses >= MISSES and concurrency >= _GROWTH * self._fast_concurrency:
                 self._wait.cut(now, call.timeout)
@@ -134,8 +135,7 @@ class AdaptiveLimit(RunningLimit):
         if self._unhelped >= MISSES:
             if not call.is_cancelled:
                 self._baseline = latency
-            elif self._has_helped:
-                self._retry_at = now + _RETRY * call.timeout
+            self._failing_since = now
             self._lift()
 
     def _clear_probe(self) -> None:
