@@ -131,3 +131,11 @@ def test_limit_holds_while_the_database_of_an_overloaded_method_hangs(seed):
 def test_limit_grows_back_when_an_overloaded_pool_has_recovered(seed):
     results = limit_calls(arrivals(Random(seed), 400, 28), lambda now: 0.95 if 6 < now < 10 else 0.1, 20, 1)
     assert sum(at > 20 and latency < 1 for at, latency in results) > 0.9 * 200 * 8
+
+
+@seeds
+def test_pool_of_slow_calls_without_a_deadline_is_limited_too(seed):
+    results = limit_calls(arrivals(Random(seed), 40, 90), lambda _: 2, 40, None)
+    served = [latency for at, latency in results if at > 40 and latency < inf]
+    assert len(served) > 0.9 * 20 * 50
+    assert max(served) < 8
