@@ -114,7 +114,7 @@ def _invocation(content: Invocation) -> bytes:
         data += _field(_ARGUMENTS, arguments)
     if content.reason:
         data += _REROUTED
-    if type(content) is DurableInvocation and content.header:
+    if isinstance(content, DurableInvocation) and content.header:
         header = content.header.encode()
         data += _DURABLE + write(len(header)) + header
     return data

@@ -1,4 +1,7 @@
-"""Routes inbound actor invocations to a local actor, or forwards them to the node that owns the actor."""
+"""Routes inbound actor invocations to a local actor, or forwards them to the node that owns the actor.
+
+:mod:`call_order` explains how forwarded invocations keep their order.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +15,10 @@ import anyio
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import emit_reroute, searched
+from orbit_net._cluster.actors.call_order import Forwarding, TrailKey, Trails
 from orbit_net._cluster.actors.chain import chain_of, free
 from orbit_net._cluster.actors.connection_service import answer_about
 from orbit_net._cluster.actors.inbound_request import Received, dropped
-from orbit_net._cluster.actors.link import Link
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
 from orbit_net.errors import LeaseExpired, OrbitError
 from orbit_net.model import (
@@ -30,10 +33,9 @@ from orbit_net.model import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.actor_server import ActorServer
+    from orbit_net._cluster.actors.call_order import Trail
     from orbit_net._cluster.actors.handover import Handover
     from orbit_net._cluster.actors.link_pool import LinkPool
     from orbit_net._cluster.actors.reply_to import ReplyTo
@@ -46,6 +48,10 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 
 MAX_DELIVERIES: Final = 64
 """Maximum deliveries of one message, counting retries and reroutes. It ends forwarding loops."""
+
+_REPEATED_LOOKUPS: Final = 2
+"""Further lookups if one names this node, which cannot take the actor: one for a drain that starts during the first,
+and one for a peer that places the actor here before it learns of that. Rejecting instead could reorder invocations."""
 
 
 def route(here: NodeId, message: Message | WireMessage) -> Target | Failure | None:
@@ -139,6 +145,9 @@ class InvocationRouter:
         self._tasks = tasks
         self._timeout = timeout
         self._gate = LogRateLimiter(OUTAGE)
+        self._trails = Trails(node_id, links.timers)
+        self._unlinked: dict[NodeId, list[Forwarding]] = {}
+        """The invocations that wait for the address of a peer, in order. The sessions' limits bound them."""
 
     def _accepts(self, reference: AddressableReference) -> bool:
         """Whether a new activation is accepted: the node is active, has capacity, and has not withdrawn the type."""
@@ -174,10 +183,17 @@ class InvocationRouter:
         else:
             self.deliver(invocation, received, message.attempts, message.source)
 
-    def deliver_local(self, invocation: Invocation, reply_to: ReplyTo) -> None:
-        """Deliver a local caller's invocation of an actor that the directory assigns to this node."""
+    def deliver_local(self, invocation: Invocation, reply_to: ReplyTo, is_owner: bool) -> None:
+        """Deliver a local caller's invocation.
+
+        Either the directory has just named this node (``is_owner``), or the invocation follows earlier ones.
+        """
         reference = invocation.reference
-        if self._actors.hosts(reference) or (reference not in self.unresolved and self.may_activate(reference)):
+        has_trail = self._trails and self._key_of(invocation, reply_to, 0) in self._trails
+        if not has_trail and (
+            self._actors.hosts(reference)
+            or (is_owner and reference not in self.unresolved and self.may_activate(reference))
+        ):
             self._actors.submit(invocation, reply_to)
         else:
             with free():  # the directory lookup may outlive the caller
@@ -188,6 +204,8 @@ class InvocationRouter:
     ) -> None:
         """Deliver an invocation to its actor, locally or on the owning node. Never blocks."""
         reference = invocation.reference
+        if self._trails and self._follow(invocation, reply_to, attempts):
+            return
         if self._actors.hosts(reference):
             self._actors.submit(invocation, reply_to)
             return
@@ -213,6 +231,28 @@ class InvocationRouter:
         else:
             self._give(owner, None, invocation, reply_to, attempts)
 
+    def _key_of(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> TrailKey:
+        sender = reply_to.source if isinstance(reply_to, Received) else self._node_id
+        return TrailKey(invocation.reference, sender, attempts, invocation.declined)
+
+    def _follow(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> bool:
+        """Treat an invocation like the earlier ones of its sender that were forwarded; return False if none was."""
+        trail = self._trails.get(self._key_of(invocation, reply_to, attempts))
+        if trail is None:
+            return False
+        if trail.rejection is not None:
+            reply_to.answer(trail.rejection)
+            return True
+        self._give(trail.next_hop, None, invocation, reply_to, attempts, trail.declined, trail.reason)
+        return True
+
+    def _reject(self, invocation: Invocation, reply_to: ReplyTo, attempts: int, reason: str) -> None:
+        """Reject an invocation that cannot be routed, and those that its sender has already sent behind it."""
+        failure = Failure(reason)
+        trail = self._trails.of(self._key_of(invocation, reply_to, attempts))
+        self._trails.interrupt(trail, failure)
+        reply_to.answer(failure)
+
     def _give(
         self,
         owner: NodeId,
@@ -220,12 +260,15 @@ class InvocationRouter:
         invocation: Invocation,
         reply_to: ReplyTo,
         attempts: int,
+        declined: tuple[NodeId, ...] | None = None,
         reason: InvocationReason = InvocationReason.REROUTED,
     ) -> None:
+        """Submit an invocation here, or forward it with a ``reason`` and, if given, a new ``declined``."""
         if owner == self._node_id:
             self._actors.submit(invocation, reply_to, claim)
         elif attempts >= MAX_DELIVERIES:
-            reply_to.answer(Failure(f"{invocation.reference} was not found after {attempts} deliveries"))
+            why = f"{invocation.reference} was not found after {attempts} deliveries"
+            self._reject(invocation, reply_to, attempts, why)
         else:
             reference, extra = invocation.reference, {"node": str(self._node_id), "peer": str(owner)}
             _log.debug(
@@ -236,9 +279,15 @@ class InvocationRouter:
             # A local caller's chain must travel with the invocation, as for any remote call.
             caller = reply_to.caller if isinstance(reply_to, AwaitedInvocation) else None
             callers = invocation.callers if caller is None else chain_of(caller)
-            rerouted = replace(invocation, reason=reason, callers=callers)
+            declined = invocation.declined if declined is None else declined
+            rerouted = replace(invocation, reason=reason, callers=callers, declined=declined)
             lease = self._lookup.incarnation_of(owner)
-            self._send_on(rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
+            trail = self._trails.of(self._key_of(invocation, reply_to, attempts))
+            if trail.rejection is not None:  # of an invocation that waited for the same lookup
+                reply_to.answer(trail.rejection)
+                return
+            trail.extend(owner, rerouted)
+            self._send_on(rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease, trail=trail)
 
     async def _resolve(self, first: Invocation) -> None:
         """Look up an actor's owner, then deliver all waiting invocations in order. ``first`` may be abandoned."""
@@ -246,13 +295,15 @@ class InvocationRouter:
         reason, owner, claim = "", None, None
         takes = self._accepts(reference)
         declined = tuple(dict.fromkeys((*self.unresolved[reference].declined, self._node_id)))[:MAX_DECLINED]
-        search = partial(self._find, reference) if takes else partial(self._find_elsewhere, reference, declined)
         try:
             with anyio.fail_after(self._timeout):
-                if observed.directory is None:
-                    owner, claim = await search()
-                else:
-                    owner, claim = await searched(first, search)
+                owner, claim = await self._search(first, declined, takes=takes)
+                for _ in range(_REPEATED_LOOKUPS):
+                    if owner != self._node_id or (takes and self._accepts(reference)):
+                        break
+                    owner = claim = None
+                    takes = self._accepts(reference)
+                    owner, claim = await self._search(first, declined, takes=takes)
         except (OrbitError, TimeoutError) as error:
             reason = str(error) or "the directory lookup timed out; check that a majority of its nodes is running"
             if isinstance(error, LeaseExpired):
@@ -262,27 +313,37 @@ class InvocationRouter:
         finally:
             waiting = self.unresolved.pop(reference).waiting
             if owner is None:
-                for _, reply_to, _ in waiting:
-                    reply_to.answer(Failure(reason or "the node has stopped"))
+                for invocation, reply_to, attempts in waiting:
+                    self._reject(invocation, reply_to, attempts, reason or "the node has stopped")
+                waiting = []
         # Capacity that appeared during the lookup does not count, because no claim was acquired.
         if owner == self._node_id and not (takes and self._accepts(reference)):
             owner, reason = None, self._rejection_reason(reference)
         for invocation, reply_to, attempts in waiting:
             if owner is None:
-                reply_to.answer(Failure(reason))
+                self._reject(invocation, reply_to, attempts, reason)
             elif takes and owner != self._node_id and self._lookup.cached_owner(reference) == self._node_id:
                 # A peer still hosts an actor of this node. Marked as rerouted, the invocation would make that peer
                 # believe that this node has declined the actor.
-                plain = replace(invocation, declined=())
-                self._give(owner, claim, plain, reply_to, attempts, InvocationReason.INVOCATION)
+                self._give(owner, claim, invocation, reply_to, attempts, (), InvocationReason.INVOCATION)
             elif takes:
                 self._give(owner, claim, invocation, reply_to, attempts)
             else:
-                self._give(owner, claim, replace(invocation, declined=declined), reply_to, attempts)
+                self._give(owner, claim, invocation, reply_to, attempts, declined)
         if self._actors.hosts(reference):
             self._handover.activated(reference)
         elif claim is not None:
             await self._lookup.release(reference)  # no invocation activated the actor, so nothing else would release it
+
+    async def _search(
+        self, first: Invocation, declined: tuple[NodeId, ...], *, takes: bool
+    ) -> tuple[NodeId, ActorClaim | None]:
+        """Run one lookup, which places the actor on another node unless this one ``takes`` it."""
+        reference = first.reference
+        search = partial(self._find, reference) if takes else partial(self._find_elsewhere, reference, declined)
+        if observed.directory is None:
+            return await search()
+        return await searched(first, search)
 
     async def _find(self, reference: AddressableReference) -> tuple[NodeId, ActorClaim | None]:
         """Return an actor's owner, with the claim if that is this node. Raises :class:`OrbitError`."""
@@ -316,37 +377,49 @@ class InvocationRouter:
         extra = {"actor": str(reference), "node": str(self._node_id)}
         _log.log(self._gate.level(anyio.current_time()), text, reference, reason, extra=extra)
 
-    def _send_on(self, invocation: Invocation, reply_to: ReplyTo, target: Target, *, attempts: int, lease: int) -> None:
+    def _send_on(
+        self,
+        invocation: Invocation,
+        reply_to: ReplyTo,
+        target: Target,
+        *,
+        attempts: int,
+        lease: int,
+        trail: Trail | None = None,
+    ) -> None:
         """Forward an invocation to the first node of ``target``, and relay its response. Never blocks."""
         node = target.targets[0] if isinstance(target, RoutedUnicast) else target.target
         until = min(anyio.current_time() + self._timeout, reply_to.until)
-        relay = partial(
-            Link.relay,
-            content=invocation,
-            reply_to=reply_to,
-            until=until,
-            target=target,
-            attempts=attempts,
-            lease=lease,
-        )
-        link = self._links.get(node)
-        if link is not None:
-            relay(link)
+        forwarding = Forwarding(invocation, reply_to, until, target, attempts, lease, trail)
+        # Queue behind those that wait for the link, even if a local caller has opened it meanwhile.
+        if self._unlinked and node in self._unlinked:
+            self._unlinked[node].append(forwarding)
+        elif (link := self._links.get(node)) is not None:
+            link.forward(forwarding)
         elif self._tasks.running:
-            self._tasks.start_soon(self._send_on_later, node, relay, reply_to, until)
+            self._unlinked[node] = [forwarding]
+            with free():  # the lookup serves later invocations too
+                self._tasks.start_soon(self._open_link, node)
         else:
-            reply_to.answer(Failure("the node is not running"))
+            forwarding.fail("the node is not running")
 
-    async def _send_on_later(
-        self, node: NodeId, relay: Callable[[Link], None], reply_to: ReplyTo, until: float
-    ) -> None:
+    async def _open_link(self, node: NodeId) -> None:
+        """Open the link to a peer, then forward all invocations that have waited for it, in order."""
+        link, reason = None, f"timed out resolving the address of {node}"
         try:
-            with anyio.CancelScope(deadline=until):
-                relay(await self._links.open(node))
-                return
-            reply_to.answer(Failure(f"timed out resolving the address of {node}"))
+            with anyio.move_on_after(self._timeout):
+                link = await self._links.open(node)
         except OrbitError as error:
-            reply_to.answer(Failure(str(error)))
+            reason = str(error)
+        finally:
+            now = self._links.timers.now()
+            for forwarding in self._unlinked.pop(node):
+                if link is None:
+                    forwarding.fail(reason)
+                elif now < forwarding.until and forwarding.reply_to.wanted:
+                    link.forward(forwarding)
+                else:
+                    forwarding.drop()
 
     def __repr__(self) -> str:
         return f"<InvocationRouter at {self._node_id}, {len(self.unresolved)} pending lookups>"

@@ -1,15 +1,20 @@
-"""The retry loop of actor invocations: find the owner, send, and retry where that is safe."""
+"""The retry loop of actor invocations: find the owner, send, and retry where that is safe.
+
+:mod:`call_order` explains how the invocations of one actor keep their order through all of that.
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import emit_retry
+from orbit_net._cluster.actors.call_order import Lane, Place, PlacedInvocation, is_interruption
 from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
 from orbit_net._cluster.actors.failure import error_of
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, oversize
@@ -26,6 +31,7 @@ from orbit_net._cluster.actors.reply_to import (
     STALE,
     TIMED_OUT,
 )
+from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import (
     ConfigurationError,
@@ -42,16 +48,17 @@ from orbit_net.errors import (
 from orbit_net.model import Failure, InvocationFailure, InvocationValue, Message, RoutedUnicast, Unicast
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
     from random import Random
 
+    from orbit_net._cluster.actors.call_order import Route
     from orbit_net._cluster.actors.chain import WaitChain
     from orbit_net._cluster.actors.deadlock import DeadlockDetector
     from orbit_net._cluster.actors.link_pool import LinkPool
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.directory.lookup import Lookup
-    from orbit_net.model import Invocation, NodeId, Target
+    from orbit_net.model import AddressableReference, Invocation, NodeId, Target
 
 
 _DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
@@ -62,9 +69,18 @@ _DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
     ABORTED: TransactionAborted,
 }
 
+_OF_THE_RUNTIME: Final = frozenset({RELEASE, REMIND, REPAIR})
+
+_LAST_RESPONSES: Final = 1.0
+"""Seconds for which invocations wait for the responses to earlier ones from a node that is gone. Only those that are
+already on the network can still arrive, and a longer wait would delay the failover."""
+
 
 class Invoker:
-    """Runs the invocations of one node's callers. ``here`` receives those for local actors."""
+    """Runs the invocations of one node's callers.
+
+    ``here`` receives those for local actors, and whether the directory has just named this node as the owner.
+    """
 
     def __init__(
         self,
@@ -73,7 +89,7 @@ class Invoker:
         links: LinkPool,
         settings: LinkSettings,
         random: Random,
-        here: Callable[[Invocation, ReplyTo], None],
+        here: Callable[[Invocation, ReplyTo, bool], None],
         deadlocks: DeadlockDetector,
     ) -> None:
         self.node_id = node_id
@@ -89,6 +105,7 @@ class Invoker:
         self._backing_off: dict[anyio.Event, None] = {}
         """One event per caller: leaving a shared asyncio event takes time proportional to its waiters."""
         self._local_pending: dict[AwaitedInvocation, None] = {}  # an ordered set
+        self._lanes: dict[Hashable, Lane] = {}
 
     def start(self) -> None:
         """Start accepting invocations."""
@@ -99,6 +116,9 @@ class Invoker:
         self._running = False
         for wakeup in self._backing_off:
             wakeup.set()
+        for lane in self._lanes.values():
+            for place in lane.waiting:
+                place.wake()
 
     def close(self) -> None:
         """Fail the invocations that wait for a local actor. Does not wait."""
@@ -121,6 +141,10 @@ class Invoker:
             caller.has_called = True
             _check_chain(invocation, caller, self.reentrant)
             wait = self._deadlocks.add(caller, invocation.reference, now)
+        kept = invocation.place if type(invocation) is PlacedInvocation else None
+        place = kept or Place()
+        if place.lane is None:
+            place.enter(self._lane_of(invocation, via))
         attempts, lost_nodes, blocked, may_have_run = 0, 0, 0, False
         refused_in = 0.0  # seconds that the last overload rejection took
         last: OrbitError | None = None
@@ -132,7 +156,7 @@ class Invoker:
                 self._check(invocation, until, last, now + refused_in, may_have_run=may_have_run)
                 asked = now
                 try:
-                    pending = await self._attempt(invocation, until, idempotent, via, attempts)
+                    pending = await self._attempt(place, invocation, until, idempotent, via, caller, now)
                 except NodeNotFound as error:
                     # The owner left between the two lookups. That is normal once or twice; more often, the directory is
                     # inconsistent.
@@ -145,6 +169,10 @@ class Invoker:
                         raise
                     last = error
                 else:
+                    if pending is None:  # its time ran out behind earlier invocations
+                        last = last or OrbitTimeout("earlier invocations of the actor were still being delivered")
+                        now = until
+                        continue
                     try:
                         outcome = _outcome(invocation, pending, idempotent=idempotent)
                     except OrbitTimeout as error:
@@ -160,18 +188,37 @@ class Invoker:
                         self._check(invocation, until, last, until, may_have_run=may_have_run)
                     if (blocked := blocked + (str(last) == BLOCKED)) > 1:  # once may be a paused process
                         raise last
+                    if isinstance(last, Overloaded) and not is_interruption(pending.content):
+                        place.leave()
+                        place.enter(Lane())
                 # It did not reach an actor, so the cached owner may be stale.
                 self.directory.forget(invocation.reference)
                 refused_in = anyio.current_time() - asked if isinstance(last, Overloaded) else 0.0
                 attempts += 1
-                await self._pause(invocation, attempts, until, last)
+                place.attempts += 1
+                await self._pause(place, invocation, attempts, until, last)
                 now = anyio.current_time()
         finally:
             last = outcome = None  # break the reference cycle through the error's traceback
+            if kept is None:
+                place.leave()
             if wait is not None:
                 self._deadlocks.remove(wait)
 
-    async def _pause(self, invocation: Invocation, attempts: int, until: float, reason: OrbitError) -> None:
+    def _lane_of(self, invocation: Invocation, via: Sequence[NodeId]) -> Lane:
+        """Return the lane of an invocation's actor, or one of its own if it is meant to overtake others."""
+        reference, method = invocation.reference, invocation.method
+        if method in _OF_THE_RUNTIME or (self.reentrant and (reference.addressable_type, method) in self.reentrant):
+            return Lane()
+        key = (reference, *via) if via else reference
+        lane = self._lanes.get(key)
+        if lane is None:
+            lane = self._lanes[key] = Lane(self._lanes, key)
+        return lane
+
+    async def _pause(
+        self, place: Place, invocation: Invocation, attempts: int, until: float, reason: OrbitError
+    ) -> None:
         """Back off before a retry, at most until the deadline."""
         if observed.actors is not None:
             emit_retry(invocation, attempts, reason)
@@ -181,7 +228,7 @@ class Invoker:
             wakeup.set()
         self._backing_off[wakeup] = None
         try:
-            with anyio.move_on_after(delay):
+            with place.backoff(delay):
                 await wakeup.wait()
         finally:
             del self._backing_off[wakeup]
@@ -204,60 +251,197 @@ class Invoker:
             kind = Overloaded if isinstance(last, Overloaded) and not may_have_run else OrbitTimeout
             raise kind(text if last is None else f"{text}: {last}") from last
 
+    # --- one attempt -----------------------------------------------------------------------------
+
     async def _attempt(
-        self, invocation: Invocation, until: float, idempotent: bool, via: Sequence[NodeId], attempts: int
-    ) -> AwaitedInvocation:
-        reference = invocation.reference
+        self,
+        place: Place,
+        invocation: Invocation,
+        until: float,
+        idempotent: bool,
+        via: Sequence[NodeId],
+        caller: WaitChain | None,
+        now: float,
+    ) -> AwaitedInvocation | None:
+        """Send an invocation and wait for the outcome. None means that its deadline passed before it could be sent."""
+        lane, reference = place.lane, invocation.reference
+        assert lane is not None
+        # The warm path: nothing waits, so the invocation is sent without a checkpoint.
+        if lane.waiting or lane.is_interrupted or now >= lane.shortcut_at:
+            route = None
+        elif lane.sent:
+            route = lane.route if lane.route is not None and self._is_usable(lane.route) else None
+        else:
+            route = self._cached_route(reference, via, place.attempts)
+        try:
+            if route is not None:
+                self._send(place, invocation, until, idempotent, via, caller, route)
+            else:
+                send = partial(self._send, place, invocation, until, idempotent, via, caller)
+                await self._send_in_order(place, send, reference, until, via)
+            pending = place.pending
+            if pending is None:
+                return None
+            await pending.event.wait()
+        finally:
+            self._finish(place)
+        value = pending.content
+        if isinstance(value, InvocationValue):
+            is_local = place.route[1] is None and pending.source is None
+            is_detour = not is_local and self._learn_host(reference, place.route, pending.source)
+            if lane.sent > 1:
+                lane.note_result(pending.source or self.node_id, self._links.timers.now(), is_detour=is_detour)
+            # Apply the remote size limit, so that a method does not start failing when its actor moves.
+            if place.route[1] is None and len(value.value) > (limit := self.settings.max_message):
+                reason = f"the result of {len(value.value)} bytes exceeds max_message ({limit})"
+                pending.content = InvocationFailure(reason, PLATFORM)
+        elif pending.error is not None:
+            self._note_error(place.route)
+        elif place.route[1] is not None and is_interruption(value):
+            lane.note_rejection(pending.message.attempts, self._links.timers)
+        return pending
+
+    async def _send_in_order(
+        self,
+        place: Place,
+        send: Callable[[Route], None],
+        reference: AddressableReference,
+        until: float,
+        via: Sequence[NodeId],
+    ) -> None:
+        """Wait until an invocation is sent, at most until its deadline. The oldest of a lane sends the others too."""
+        lane, clock = place.lane, self._links.timers.now
+        assert lane is not None
+        place.line_up()
+        if not place.attempts:
+            lane.end_backoffs_by((clock() + until) / 2)
+        while place.pending is None and (now := clock()) < until:
+            if place.error is not None:
+                raise place.error
+            if not self._running:
+                raise ConnectionLost("the node has stopped")
+            held_until = self._held_until(lane, now) if lane.waiting[0] is place else inf
+            if held_until > now:
+                await place.wait(send, min(held_until, until))
+                continue
+            route = lane.route_to_follow or self._cached_route(reference, via, place.attempts)
+            if route is None:
+                try:
+                    route = await self._find_route(reference, via, place.attempts, until)
+                except OrbitError as error:
+                    if clock() < until and lane.waiting[0] is place:  # the others have their own deadlines
+                        lane.fail_ready(error)
+                    raise
+            if lane.waiting[0] is place:  # an older one may have been rejected during the lookup
+                place.send = send
+                lane.send_ready(lane.route_to_follow or route)
+
+    def _held_until(self, lane: Lane, now: float) -> float:
+        """Return until when the oldest waiting invocation of a lane must wait for responses."""
+        if lane.sent and lane.route is not None and not self._is_usable(lane.route):
+            lane.is_interrupted = True
+            return lane.held_until(now, min(_LAST_RESPONSES, self.settings.connect_timeout))
+        return lane.held_until(now, self.settings.connect_timeout)
+
+    def _send(
+        self,
+        place: Place,
+        invocation: Invocation,
+        until: float,
+        idempotent: bool,
+        via: Sequence[NodeId],
+        caller: WaitChain | None,
+        route: Route,
+    ) -> None:
+        """Start an attempt. Never blocks, and may run in the task of another invocation."""
+        lane = place.lane
+        assert lane is not None
+        owner, link = route
+        is_first = not lane.sent
+        place.mark_sent(lane, route)
+        if link is None:
+            timers = self._links.timers
+            pending = AwaitedInvocation(Message(0, invocation), timers.new_wakeup(), idempotent=False, until=until)
+            pending.caller = caller
+            pending.timer = timers.add(until, pending)
+            pending.place = place
+            place.pending = pending
+            self._local_pending[pending] = None
+            self._here(invocation, pending, is_first)
+            return
+        if owner is None:
+            # Not as idempotent: the link would resend it to the same node, where the client's retry can take another.
+            link.start(place, invocation, until, None, 0, idempotent=False)
+            return
+        if caller is not None:
+            invocation = replace(invocation, callers=chain_of(caller))
+        target: Target = RoutedUnicast((*via, owner)) if via else Unicast(owner)
+        link.start(place, invocation, until, target, self.directory.incarnation_of(owner), idempotent=idempotent)
+
+    def _finish(self, place: Place) -> None:
+        """Release an attempt after its outcome, or after the cancellation of its caller."""
+        pending = place.pending
+        place.pending = place.error = None
+        if pending is None:
+            return
+        pending.place = None
+        link = place.route[1]
+        if link is not None:
+            link.finish(pending)
+            return
+        del self._local_pending[pending]
+        pending.over = True
+        self._links.timers.cancel(pending.timer)
+
+    # --- routes ----------------------------------------------------------------------------------
+
+    def _cached_route(self, reference: AddressableReference, via: Sequence[NodeId], attempts: int) -> Route | None:
+        """Return the best route to an actor if it is known without I/O."""
+        owner = self.directory.cached_owner(reference)
+        if owner is None:
+            return None
+        if owner == self.node_id and not via:
+            return owner, None
+        link = self._links.get(via[0] if via else owner)
+        # A retry resolves the address again, since the node may have restarted elsewhere.
+        return None if link is None or attempts else (owner, link)
+
+    async def _find_route(
+        self, reference: AddressableReference, via: Sequence[NodeId], attempts: int, until: float
+    ) -> Route:
+        """Look up the best route to an actor. Raises :class:`OrbitError`."""
         owner = self.directory.cached_owner(reference)
         if owner is None:
             owner = await self._in_time(until, self.directory.resolve_addressable, reference)
         if owner == self.node_id and not via:
-            return await self._invoke_local(invocation, until)
-        caller = calling.get()
-        if caller is not None:
-            invocation = replace(invocation, callers=chain_of(caller))
-        target: Target = RoutedUnicast((*via, owner)) if via else Unicast(owner)
+            return owner, None
         first = via[0] if via else owner
         link = self._links.get(first)
-        # A retry resolves the address again, since the node may have restarted elsewhere.
         if link is None or attempts:
             link = await self._in_time(until, self._links.open, first)
-        pending = await link.ask(
-            invocation,
-            until=until,
-            idempotent=idempotent,
-            target=target,
-            attempts=attempts,
-            lease=self.directory.incarnation_of(owner),
-        )
-        if isinstance(pending.content, InvocationValue) and pending.source not in (None, owner):
-            self.directory.disowned(reference, owner, found=pending.source)  # another node had the actor
-        return pending
+        return owner, link
+
+    def _is_usable(self, route: Route) -> bool:
+        """Return whether further invocations may take a route, as far as this node knows."""
+        link = route[1]
+        return link is None or (link.peer is not None and self._links.get(link.peer) is link)
+
+    def _learn_host(self, reference: AddressableReference, route: Route, host: NodeId | None) -> bool:
+        """Record which node has produced a result, and return whether there is a shorter route to it."""
+        owner, link = route
+        if host is None or owner is None or host == owner:
+            return False
+        if link is not None:
+            self.directory.disowned(reference, owner, found=host)
+        return True
+
+    def _note_error(self, route: Route) -> None:
+        """Record that an attempt got no response. A node leaves that to its directory."""
 
     async def _in_time(self, until: float, ask: Callable[[Any], Awaitable[Any]], about: object) -> Any:
         with anyio.CancelScope(deadline=until):
             return await ask(about)
         raise OrbitTimeout(f"the actor directory lookup of {about} timed out")
-
-    async def _invoke_local(self, invocation: Invocation, until: float) -> AwaitedInvocation:
-        timers = self._links.timers
-        pending = AwaitedInvocation(Message(0, invocation), timers.new_wakeup(), idempotent=False, until=until)
-        pending.caller = calling.get()
-        timer = timers.add(until, pending)
-        self._local_pending[pending] = None
-        try:
-            self._here(invocation, pending)
-            await pending.event.wait()
-        finally:
-            self._local_pending.pop(pending, None)
-            pending.over = True
-            timers.cancel(timer)
-        # Apply the remote size limit, so that a method does not start failing when its actor moves.
-        value, limit = pending.content, self.settings.max_message
-        if isinstance(value, InvocationValue) and len(value.value) > limit:
-            reason = f"the result of {len(value.value)} bytes exceeds max_message ({limit})"
-            pending.content = InvocationFailure(reason, PLATFORM)
-        return pending
 
 
 def _sooner(deadline: float, inherited: float | None) -> float:

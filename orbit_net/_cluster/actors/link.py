@@ -24,6 +24,7 @@ from orbit_net._cluster.actors.pending_invocation import (
     RelayedInvocation,
     oversize,
 )
+from orbit_net._cluster.actors.reply_to import LINK_FULL
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.actors.wire_message import WireMessage, writer_for
 from orbit_net._rpc.client.interceptors import contained
@@ -47,12 +48,12 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._base.aio.backend import Wakeup
+    from orbit_net._cluster.actors.call_order import Forwarding, Place
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net.client import ClientStream, OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import Content, NodeId, Target
-    from orbit_net.net import Credentials, Peer, Timer
+    from orbit_net.net import Credentials, Peer
     from orbit_net.proto.orbit.shared import MessageProto
     from orbit_net.security import ClusterSecurity
 
@@ -244,46 +245,34 @@ class InFlight:
 
 
 class AdmissionQueue:
-    """A FIFO queue of callers that wait for capacity on a link. A large request at the front is not overtaken."""
+    """A FIFO queue of requests that wait for capacity on a link. A large request at the front is not overtaken.
 
-    __slots__ = ("_dissolved", "_has_room", "waiting")
+    It submits them itself. If it woke their tasks to do so, others could run first.
+    """
 
-    def __init__(self, has_room: Callable[[int], bool]) -> None:
+    __slots__ = ("_has_room", "_submit", "waiting")
+
+    def __init__(self, has_room: Callable[[int], bool], submit: Callable[[PendingInvocation], None]) -> None:
         self._has_room = has_room
-        self._dissolved = False
-        self.waiting: OrderedDict[Wakeup, None] = OrderedDict()
-        """The events of the waiting callers. Usually empty."""
-
-    async def wait(self, pending: AwaitedInvocation) -> None:
-        """Wait until ``pending`` fits or times out, or the queue is dissolved."""
-        event = pending.event
-        self.waiting[event] = None
-        while True:
-            try:
-                await event.wait()
-            finally:
-                self.waiting.pop(event, None)
-            if pending.over or self._dissolved:
-                return
-            # This wake-up used the event, so create another. The request stays at the front until it fits.
-            event = pending.event = anyio.Event()
-            if self._has_room(pending.size):
-                return
-            self.waiting[event] = None
-            self.waiting.move_to_end(event, last=False)
+        self._submit = submit
+        self.waiting: OrderedDict[PendingInvocation, None] = OrderedDict()
+        """Usually empty."""
 
     def advance(self) -> None:
-        """Wake the first caller if there is any capacity."""
-        # The caller checks its own size when it wakes.
-        if self.waiting and self._has_room(0):
-            event, _ = self.waiting.popitem(last=False)
-            event.set()
-
-    def dissolve(self) -> None:
-        """Wake all callers for good. Does not wait."""
-        self._dissolved = True
+        """Submit the first requests, as far as they fit."""
         while self.waiting:
-            self.waiting.popitem(last=False)[0].set()
+            pending = next(iter(self.waiting))
+            if not (pending.over or self._has_room(pending.size)):
+                return
+            del self.waiting[pending]
+            if not pending.over:
+                self._submit(pending)
+
+    def reject(self, reason: OrbitError) -> None:
+        """Fail all waiting requests as undelivered."""
+        while self.waiting:
+            pending, _ = self.waiting.popitem(last=False)
+            pending.undelivered(reason)
 
 
 @set_module("orbit_net.messaging")
@@ -346,7 +335,7 @@ class Link(Openable):
         )
         self._own_timers = timers is None
         self._timers = Timers() if timers is None else timers  # an empty Timers is falsy
-        self._admission = AdmissionQueue(self._in_flight.has_room)
+        self._admission = AdmissionQueue(self._in_flight.has_room, self._submit)
         self._work = Signal()
         self._stream_loops = LinkStream(self._name, self._in_flight, self._admission, self._handshake, self._work)
         self._tasks = TaskOwner("a link")
@@ -395,9 +384,12 @@ class Link(Openable):
 
     def _take_no_more(self, reason: OrbitError) -> None:
         self._in_flight.closed = True
+        self._fail_unsent(reason)
+        self._admission.reject(reason)
+
+    def _fail_unsent(self, reason: OrbitError) -> None:
         for pending in self._in_flight.unsent():
             pending.undelivered(reason)
-        self._admission.dissolve()
 
     def _end_all(self) -> None:
         reason = ConnectionLost(f"the link to {self._name} was closed")
@@ -437,8 +429,7 @@ class Link(Openable):
                 level, extra = self._gate.level(anyio.current_time()), {"node": str(self.source), "peer": self._name}
                 _log.log(level, "failed to connect to %s, retrying: %s", self._name, reason, extra=extra)
                 # Fail them all now: the callers have their own backoff, and may find another node.
-                for pending in self._in_flight.unsent():
-                    pending.undelivered(reason)
+                self._fail_unsent(reason)
             if self._in_flight.closed:
                 return
             self._admission.advance()
@@ -528,9 +519,7 @@ class Link(Openable):
         """
         if self._own_timers:
             self._tasks.check_home()
-        message, event = self._message(content, target, attempts), self._timers.new_wakeup()
-        pending = AwaitedInvocation(message, event, idempotent=idempotent, until=until)
-        pending.lease = lease
+        pending = self._request(content, until, target, attempts, lease, idempotent=idempotent)
         # Only a standalone link can be used before it runs; a pool starts its links as it creates them.
         if self._own_timers and self._scope is None and not (self._tasks.opened or self._in_flight.closed):
             pending.undelivered(ConfigurationError("the link is not running: use it inside 'async with'"))
@@ -539,33 +528,49 @@ class Link(Openable):
         if refusal is not None:
             pending.undelivered(refusal)
             return pending
-        timer: Timer = self._timers.add(until, pending)
+        self._start(pending)
         try:
-            # Queue behind waiting callers even if this request fits, so that small requests cannot starve a large one.
-            if not self._in_flight.has_room(pending.size) or self._admission.waiting:
-                await self._admission.wait(pending)
-            if not pending.over:
-                self._submit(pending)
-                if self._admission.waiting:
-                    self._admission.advance()
-                await pending.event.wait()
+            await pending.event.wait()
         finally:
-            self._timers.cancel(timer)
-            # This runs after a response, a timeout or a cancellation. A request that never left this node is safe to
-            # retry, and its timeout reports why it was not sent.
-            queued = self._in_flight.withdraw(pending.message.message_id)
-            if self._in_flight.forsaken:
-                self._work.set()
-            if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
-                pending.reached = False
-                sent = "sent again" if pending.repeated else "sent"
-                wait = "the link is full" if self._open else f"still connecting to {self._name}"
-                pending.error = OrbitTimeout(
-                    f"timed out before the invocation was {sent}; the last error: {self._reason or wait}"
-                )
-            if self._admission.waiting:
-                self._admission.advance()
+            self._finish(pending)
         return pending
+
+    def _request(
+        self, content: Content, until: float, target: Target | None, attempts: int, lease: int, *, idempotent: bool
+    ) -> AwaitedInvocation:
+        """Return a numbered request."""
+        message = self._message(content, target, attempts)
+        pending = AwaitedInvocation(message, self._timers.new_wakeup(), idempotent=idempotent, until=until)
+        pending.lease = lease
+        return pending
+
+    def _start(self, pending: AwaitedInvocation) -> None:
+        """Queue a request behind all earlier ones. Never blocks."""
+        pending.timer = self._timers.add(pending.until, pending)
+        # Queue behind waiting callers even if this request fits, so that small requests cannot starve a large one.
+        is_full = self._admission.waiting or not self._in_flight.has_room(pending.size)
+        if is_full and not self._in_flight.closed:
+            self._admission.waiting[pending] = None
+        else:
+            self._submit(pending)
+
+    def _finish(self, pending: AwaitedInvocation) -> None:
+        """Release a started request after its response, its timeout or the cancellation of its caller."""
+        self._timers.cancel(pending.timer)
+        queued = self._in_flight.withdraw(pending.message.message_id)
+        if self._in_flight.forsaken:
+            self._work.set()
+        # A request that never left this node is safe to retry, and its timeout reports why it was not sent.
+        if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
+            pending.reached = False
+            sent = "sent again" if pending.repeated else "sent"
+            wait = "the link is full" if self._open else f"still connecting to {self._name}"
+            pending.error = OrbitTimeout(
+                f"timed out before the invocation was {sent}; the last error: {self._reason or wait}"
+            )
+        if self._admission.waiting:
+            self._admission.waiting.pop(pending, None)
+            self._admission.advance()
 
     def relay(
         self,
@@ -590,14 +595,17 @@ class Link(Openable):
         """
         if old or reply_to is MISSING:
             reply_to = take_renamed("Link.relay", "asker", "reply_to", reply_to, old)
-        # Waiting would block the session's reader, and so all of that node's requests. The sender retries instead.
-        pending = RelayedInvocation(self._message(content, target, attempts), reply_to, until, self._forget)
+        self._forward(RelayedInvocation(self._message(content, target, attempts), reply_to, until, self._forget), lease)
+
+    def _forward(self, pending: RelayedInvocation, lease: int) -> None:
+        """Queue a relayed request, or reject it if the link is full."""
         pending.lease = lease
+        # Waiting would block the session's reader, and so all of that node's requests. The sender retries instead.
         greedy = self._is_greedy(pending.client)
         if greedy or self._admission.waiting or not self._in_flight.has_room(pending.size):
-            pending.undelivered(Overloaded(f"the link to {self._name} is full ({len(self._in_flight)} requests)"))
+            pending.undelivered(Overloaded(f"{LINK_FULL}{self._name} is full ({len(self._in_flight)} requests)"))
             return
-        pending.timer = self._timers.add(until, pending)
+        pending.timer = self._timers.add(pending.until, pending)
         self._submit(pending)
 
     def _is_greedy(self, client: str | None) -> bool:
@@ -653,3 +661,44 @@ class Link(Openable):
         queued, sent = requests.queued, len(requests) - requests.queued
         state = ("ending" if requests else "closed") if requests.closed else "open" if self._open else "down"
         return f"<Link to {self._name} {state}, {queued} queued, {sent} in flight>"
+
+
+class NodeLink(Link):
+    """A link of a node or cluster client, whose callers retry in order; see :mod:`call_order`.
+
+    It offers the steps of :meth:`ask` separately, so that one task can send the requests of many.
+    When it fails a request, it fails all later ones too: on the next connection they would overtake its retry.
+    """
+
+    def start(
+        self, place: Place, content: Content, until: float, target: Target | None, lease: int, *, idempotent: bool
+    ) -> None:
+        """Send a request as the current attempt of ``place``. Never blocks. :meth:`finish` must follow."""
+        assert place.lane is not None
+        pending = self._request(content, until, target, place.lane.attempts, lease, idempotent=idempotent)
+        pending.place = place
+        place.pending = pending
+        self._start(pending)
+
+    def finish(self, pending: AwaitedInvocation) -> None:
+        """Release a request after its outcome, or after the cancellation of its caller."""
+        self._finish(pending)
+
+    def forward(self, forwarding: Forwarding) -> None:
+        """Forward an invocation like :meth:`relay`, and report its outcome to its trail."""
+        invocation, reply_to, until, target, attempts, lease, trail = forwarding
+        pending = RelayedInvocation(self._message(invocation, target, attempts), reply_to, until, self._forget)
+        if trail is not None:
+            pending.on_end = trail.note_response
+        self._forward(pending, lease)
+
+    def _fail_unsent(self, reason: OrbitError) -> None:
+        super()._fail_unsent(reason)
+        self._admission.reject(reason)
+
+    def _settle(self, reason: OrbitError, *, drained: bool) -> None:
+        before = len(self._in_flight)
+        super()._settle(reason, drained=drained)
+        # A draining peer may have rejected requests before it ended the stream.
+        if drained or len(self._in_flight) < before:
+            self._fail_unsent(ConnectionLost(f"the stream to {self._name} ended: {reason}"))

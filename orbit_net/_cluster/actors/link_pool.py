@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.handshake import Strangers
-from orbit_net._cluster.actors.link import Link
+from orbit_net._cluster.actors.link import NodeLink
 from orbit_net.errors import ConnectionLost
 from orbit_net.model import NodeStatus
 from orbit_net.net import Timers
@@ -43,7 +43,7 @@ class LinkPool:
         self._random = random
         self._strangers = Strangers()
         self._security = security
-        self._links: dict[NodeId, Link] = {}
+        self._links: dict[NodeId, NodeLink] = {}
         self._tasks: Tasks | None = None
         self._closed = False
 
@@ -53,11 +53,11 @@ class LinkPool:
         tasks.start_soon(self.timers.run)
         tasks.start_soon(self.channels.watch)
 
-    def get(self, node_id: NodeId) -> Link | None:
+    def get(self, node_id: NodeId) -> NodeLink | None:
         """Return the link to a node, or None."""
         return self._links.get(node_id)
 
-    async def open(self, node_id: NodeId) -> Link:
+    async def open(self, node_id: NodeId) -> NodeLink:
         """Return a link to a node's current address.
 
         Raises :class:`NodeNotFound`, or :class:`ConfigurationError` if the address conflicts with the TLS settings.
@@ -70,7 +70,7 @@ class LinkPool:
         if self._closed or self._tasks is None:
             raise ConnectionLost("cannot connect to another node: this node is not running")
         channels = self.channels
-        new = Link(
+        new = NodeLink(
             self._source,
             node_id,
             target,

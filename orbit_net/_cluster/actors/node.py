@@ -20,6 +20,7 @@ from orbit_net._cluster.actors.announcement import Departures, Inquiry, announce
 from orbit_net._cluster.actors.connection_service import NodeService
 from orbit_net._cluster.actors.deadlock import DeadlockDetector
 from orbit_net._cluster.actors.handover import Handover
+from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link_pool import LinkPool
@@ -377,7 +378,8 @@ class ActorNode(Openable):
         self._handover.deactivated(reference)
 
     def _deliver_late(self, invocation: Invocation, reply_to: ReplyTo) -> None:
-        self._router.deliver(invocation, reply_to)
+        attempts = reply_to.attempts if isinstance(reply_to, Received) else 0
+        self._router.deliver(invocation, reply_to, attempts)
 
     # --- invocations -----------------------------------------------------------------------------
 

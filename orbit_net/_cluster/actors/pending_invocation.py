@@ -6,17 +6,19 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.actors.actor_type import in_order, unwrapped
+from orbit_net._cluster.actors.call_order import is_interruption
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM, TIMED_OUT
 from orbit_net._cluster.actors.wire_message import WireMessage, opened
 from orbit_net.errors import ConfigurationError, ConnectionLost, DecodeError, OrbitTimeout, Overloaded
-from orbit_net.model import MAX_KEY, Failure, InfoRequest, Invocation, InvocationFailure, StringKey
+from orbit_net.model import MAX_KEY, Failure, InfoRequest, Invocation, InvocationFailure, InvocationValue, StringKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._base.aio.backend import Wakeup
+    from orbit_net._cluster.actors.call_order import Place
     from orbit_net._cluster.actors.chain import WaitChain
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net.errors import OrbitError
@@ -124,13 +126,19 @@ class PendingInvocation:
 
 
 class AwaitedInvocation(PendingInvocation):
-    """A request for which a local task waits. ``event`` is set when it completes."""
+    """A request for which a local task waits. ``event`` is set when it completes.
 
-    __slots__ = ("caller", "content", "error", "event", "reached", "source")
+    If it may be retried, it returns to its ``place`` immediately: a new invocation can be made before its task runs.
+    """
+
+    __slots__ = ("caller", "content", "error", "event", "place", "reached", "source", "timer")
+
+    timer: Timer
 
     def __init__(self, message: Message, event: Wakeup, *, idempotent: bool, until: float) -> None:
         super().__init__(message, idempotent=idempotent, until=until)
         self.event = event
+        self.place: Place | None = None
         self.caller: WaitChain | None = None
         self.content: Content | None = None
         self.source: NodeId | None = None
@@ -152,6 +160,8 @@ class AwaitedInvocation(PendingInvocation):
         # The response and the timeout can arrive in the same loop iteration; the first one wins.
         if not self.over:
             self.content, self.source = content, source
+            if type(content) is not InvocationValue and is_interruption(content):
+                self._return_to_place()
             self._end()
 
     def undelivered(self, reason: OrbitError) -> None:
@@ -159,6 +169,7 @@ class AwaitedInvocation(PendingInvocation):
         if not self.over:
             self.reached = False
             self.error = reason
+            self._return_to_place()
             self._end()
 
     def lost(self, reason: OrbitError) -> None:
@@ -166,6 +177,7 @@ class AwaitedInvocation(PendingInvocation):
         if not self.over:
             self.error = ConnectionLost(f"the invocation was sent and may have been executed: {reason}")
             self.error.__cause__ = reason
+            self._return_to_place()
             self._end()
 
     def expire(self) -> None:
@@ -174,15 +186,22 @@ class AwaitedInvocation(PendingInvocation):
             self.error = OrbitTimeout("timed out waiting for a response; the invocation may have been executed")
             self._end()
 
+    def _return_to_place(self) -> None:
+        if self.place is not None:
+            self.place.line_up()
+
     def _end(self) -> None:
         self.over = True
         self.event.set()
 
 
 class RelayedInvocation(PendingInvocation):
-    """A request forwarded for another node, to which its outcome is relayed."""
+    """A request forwarded for another node, to which its outcome is relayed.
 
-    __slots__ = ("_forget", "_reply_to", "timer")
+    ``on_end`` is called with the outcome before that, or with None if the sender abandons the request.
+    """
+
+    __slots__ = ("_forget", "_reply_to", "on_end", "timer")
 
     def __init__(
         self, message: Message, reply_to: ReplyTo, until: float, forget: Callable[[RelayedInvocation], None]
@@ -195,6 +214,7 @@ class RelayedInvocation(PendingInvocation):
             self.client = reply_to.client
             reply_to.keeper = self
         self.timer: Timer | None = None
+        self.on_end: Callable[[Content | None], None] | None = None
 
     def answer(self, content: Content, source: NodeId | None = None) -> None:
         """Relay the response, with the node that produced it."""
@@ -220,10 +240,14 @@ class RelayedInvocation(PendingInvocation):
         if not (self.over or self._reply_to.wanted):
             self._forget(self)  # before marking it done, so that the next node is notified
             self.over = True
+            if self.on_end is not None:
+                self.on_end(None)
             dropped(self._reply_to)
 
     def _end(self, content: Content, source: NodeId | None = None) -> None:
         if not self.over:
             self.over = True
             self._forget(self)
+            if self.on_end is not None:
+                self.on_end(content)
             self._reply_to.answer(content, source)

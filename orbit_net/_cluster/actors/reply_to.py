@@ -44,6 +44,9 @@ ABORTED: Final = "orbit_net: transaction aborted"
 SHED: Final = "the actor or its node is overloaded: the invocation was not executed, and is safe to retry"
 """The description of a ``Failure`` for an invocation that could not finish before its deadline."""
 
+LINK_FULL: Final = "the link to "
+"""The start of the description of a full ``Failure`` that comes from a forwarding node, not from the actor's."""
+
 BLOCKED: Final = "the method blocked the event loop until its node lost its lease"
 """The description of a LOST invocation that may stop the next node too."""
 

@@ -13,12 +13,12 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
 from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.invoker import Invoker
-from orbit_net._cluster.actors.link import Link
+from orbit_net._cluster.actors.link import NodeLink
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.directory.static import StaticNodeResolver
 from orbit_net._cluster.state.listing import KeyIterator
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError
-from orbit_net.model import InvocationValue, NodeId
+from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import ListActorsRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
@@ -29,12 +29,12 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
+    from orbit_net._cluster.actors.call_order import Route
     from orbit_net._cluster.actors.reference import ActorRef
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import AddressableReference, Int32Key, Invocation, Key
+    from orbit_net.model import AddressableReference, Int32Key, Key
     from orbit_net.security import ClusterSecurity
 
 Actor = TypeVar("Actor")
@@ -51,11 +51,13 @@ class _GatewayInvoker(Invoker):
     It prefers the node that last ran the actor, and avoids a node from its first failure until it responds again.
     """
 
-    def use(self, gateways: Sequence[Link], tasks: TaskOwner) -> None:
+    def use(self, gateways: Sequence[NodeLink], tasks: TaskOwner) -> None:
         self._gateways = gateways
         self._tasks = tasks
-        self._responding: dict[Link, NodeId] = {}
-        self._owners: BoundedDict[AddressableReference, Link] = BoundedDict(_CACHED_OWNERS)
+        self._responding: dict[NodeLink, NodeId] = {}
+        self._silent: set[NodeLink] = set()
+        """The nodes whose last check has failed."""
+        self._owners: BoundedDict[AddressableReference, NodeLink] = BoundedDict(_CACHED_OWNERS)
 
     def start(self) -> None:
         super().start()
@@ -73,32 +75,41 @@ class _GatewayInvoker(Invoker):
         """The addresses of the nodes, first those that respond."""
         return [link.target for link in sorted(self._gateways, key=lambda link: link not in self._responding)]
 
-    async def _probe(self, link: Link) -> None:
+    async def _probe(self, link: NodeLink) -> None:
         """Keep checking the node: one that is paused or cut off does not close its connection."""
         while True:
             try:
                 self._responding[link] = await link.info(timeout=self.settings.connect_timeout)
             except OrbitError:
                 self._responding.pop(link, None)
+                self._silent.add(link)
+            else:
+                self._silent.discard(link)
             await anyio.sleep(_PROBE_PAUSE)
 
-    async def _attempt(
-        self, invocation: Invocation, until: float, idempotent: bool, via: Sequence[NodeId], attempts: int
-    ) -> AwaitedInvocation:
-        reference = invocation.reference
+    def _cached_route(self, reference: AddressableReference, via: Sequence[NodeId], attempts: int) -> Route:
         link = self._owners.get(reference)
         if link is None or attempts or link not in self._responding:
             candidates = list(self._responding) or self._gateways
             link = candidates[(hash(reference) + attempts) % len(candidates)]
-        # Not as idempotent: the link would resend it to the same node, where the caller's retry can take another.
-        pending = await link.ask(invocation, until=until, attempts=attempts)
-        if isinstance(pending.content, InvocationValue):
-            if self._responding.get(link) != pending.source:
-                link = next((one for one, node in self._responding.items() if node == pending.source), link)
-            self._owners[reference] = link
-        elif pending.error is not None:
-            self._responding.pop(link, None)
-        return pending
+        return None, link
+
+    def _is_usable(self, route: Route) -> bool:
+        return route[1] not in self._silent or not self._responding
+
+    def _learn_host(self, reference: AddressableReference, route: Route, host: NodeId | None) -> bool:
+        _, used = route
+        assert used is not None
+        link = used
+        if self._responding.get(used) != host:
+            link = next((one for one, node in self._responding.items() if node == host), used)
+        self._owners[reference] = link
+        return link is not used
+
+    def _note_error(self, route: Route) -> None:
+        _, link = route
+        assert link is not None
+        self._responding.pop(link, None)
 
 
 class _ClientNode(ActorNode):
@@ -108,13 +119,14 @@ class _ClientNode(ActorNode):
         super().__init__(NodeId(token_hex(8), "client"), StaticNodeResolver([]), security=security, **options)
         channels = self._links.channels
         gateways = [
-            Link(
+            NodeLink(
                 self.node_id,
                 None,
                 target,
                 settings=self.settings,
                 tls=channels.credentials(target),
                 interceptors=channels.interceptors,
+                connector=channels.connector(target),
                 timers=self._links.timers,
             )
             for target in targets

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._cluster.actors.call_order import Lane, Place, PlacedInvocation
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
@@ -130,27 +131,35 @@ class DurableRef(ActorRef):
         node, timeout, started, attempts = self._host.node, self.timeout, current_backend().clock(), 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         blocked = 0
-        while True:
-            invocation = DurableInvocation(self.reference, method, arguments, signature=signature, header=header.text())
-            try:
-                return await node.invoke(invocation, timeout=timeout, via=self.via)
-            except OrbitError as error:
-                attempts += 1
-                delay = node.settings.backoff.delay(attempts, self._host.random)
-                limit = node.settings.timeout if self.timeout is None else self.timeout
-                timeout = min(started + limit, inherited_deadline.get() or inf) - anyio.current_time() - delay
-                lost = isinstance(error, ConnectionLost)
-                stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
-                blocked += str(error) == BLOCKED  # once may be a paused process
-                if timeout <= 0 or blocked > 1 or not (lost or stale):
-                    if in_doubt and not _is_conclusive(error):
-                        kind = OrbitTimeout if isinstance(error, OrbitTimeout) else ConnectionLost
-                        text = f"an earlier attempt of {self.reference}.{method} may have been applied"
-                        raise kind(f"{text}; the last one failed: {error}") from error
-                    raise
-                in_doubt = in_doubt or lost
-            await anyio.sleep(delay)
-            header = header._replace(repeated=True)
+        place = Place()  # kept between the attempts, so that later calls do not overtake a repetition
+        try:
+            while True:
+                invocation = PlacedInvocation(
+                    self.reference, method, arguments, signature=signature, header=header.text(), place=place
+                )
+                try:
+                    return await node.invoke(invocation, timeout=timeout, via=self.via)
+                except OrbitError as error:
+                    attempts += 1
+                    delay = node.settings.backoff.delay(attempts, self._host.random)
+                    limit = node.settings.timeout if self.timeout is None else self.timeout
+                    timeout = min(started + limit, inherited_deadline.get() or inf) - anyio.current_time() - delay
+                    lost = isinstance(error, ConnectionLost)
+                    stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
+                    blocked += str(error) == BLOCKED  # once may be a paused process
+                    if timeout <= 0 or blocked > 1 or not (lost or stale):
+                        if in_doubt and not _is_conclusive(error):
+                            kind = OrbitTimeout if isinstance(error, OrbitTimeout) else ConnectionLost
+                            text = f"an earlier attempt of {self.reference}.{method} may have been applied"
+                            raise kind(f"{text}; the last one failed: {error}") from error
+                        raise
+                    in_doubt = in_doubt or lost
+                place.attempts += 1
+                with place.backoff(delay):
+                    await anyio.sleep_forever()
+                header = header._replace(repeated=True)
+        finally:
+            place.leave()
 
     async def _join(
         self, transaction: Transaction, method: str, arguments: str, signature: inspect.Signature | None, tagged: str
@@ -158,7 +167,12 @@ class DurableRef(ActorRef):
         """Make a call within a transaction. After any failure its writes are unknown, so nothing may commit."""
         header = transaction.header._replace(key=self._key, tags=tagged) if self._key or tagged else transaction.header
         reference = self.reference
-        invocation = DurableInvocation(reference, method, arguments, signature=signature, header=header.text())
+        # A lane of its own: the node's earlier calls of the actor may be waiting for this transaction's lock.
+        place = Place()
+        place.enter(Lane())
+        invocation = PlacedInvocation(
+            reference, method, arguments, signature=signature, header=header.text(), place=place
+        )
         transaction.calls += 1
         try:
             response = await self._node.invoke(invocation, timeout=self.timeout, via=self.via)

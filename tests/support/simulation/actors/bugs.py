@@ -83,7 +83,7 @@ BUGS = {
     ),
     # --- the static directory
     "a stand-in keeps the actors of a node that has returned": Bug(
-        Handover, "_peers_to_query", "return peers - self._cleared if", "return set() if True or", STATIC
+        Handover, "_peers_to_query", "return peers - self._cleared if", "return set() if True or", STATIC, seed=3
     ),
     "a returned node does not wait for its stand-in": Bug(
         Handover, "_keeps", "if self._actors.hosts(reference):", "if False:", STATIC
@@ -95,13 +95,13 @@ BUGS = {
     "a method that may have run is asked again": Bug(
         invoker, "_outcome", "if idempotent and isinstance(error", "if isinstance(error"
     ),
-    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=9),
+    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=2),
     "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:", seed=5),
     "a repeated invocation is called not carried out": Bug(
         Invoker, "invoke", "may_have_run = may_have_run or pending.may_have_run", "pass"
     ),
     # --- chains and deadlines that travel
-    "the chain does not travel": Bug(Invoker, "_attempt", "callers=chain_of(caller)", "callers=()"),
+    "the chain does not travel": Bug(Invoker, "_send", "callers=chain_of(caller)", "callers=()"),
     "the chain is not looked at on its own node": Bug(
         invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in", seed=6
     ),
