@@ -165,7 +165,11 @@ async def test_no_turn_starts_after_its_deadline(method, actors):
 
 @pytest.mark.parametrize(
     ("method", "actors"),
-    [("write", 1), ("write", 10), ("write", 100), ("read", 100), ("peek", 100), ("nested", 100), ("transfer", 100)],
+    [
+        ("write", 1),
+        ("write", 10),
+        *((one, 100) for one in ("write", "read", "peek", "nested", "transfer", "after_await")),
+    ],
 )
 async def test_overloaded_node_keeps_its_goodput_and_sheds_without_retries(method, actors):
     async with running() as (client, _):
@@ -178,6 +182,17 @@ async def test_overloaded_node_keeps_its_goodput_and_sheds_without_retries(metho
         assert outcomes[Status.OK] > 0.65 * 6 / COST
         assert outcomes[Overloaded] > outcomes[OrbitTimeout]
         assert current_pacer().shed < 10 * 3 / COST
+
+
+async def test_methods_that_compute_after_an_await_keep_their_goodput_once_the_first_backlog_is_done():
+    async with running() as (client, _):
+        keys = count()
+
+        def call():
+            return client.actor(Worker, next(keys) % 100, timeout=1).after_await()
+
+        outcomes = await offer(call, 3 / COST, 20, warm_up=8)
+        assert outcomes[Status.OK] > 0.9 * 12 / COST
 
 
 @pytest.mark.parametrize("load", [1.3, 4])

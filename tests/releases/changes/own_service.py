@@ -26,7 +26,7 @@ class Reports(ShopBase):
         return request
 
     def __mapping__(self):
-        return {PATH: handler for path, handler in super().__mapping__().items() if path.endswith("/Get")}
+        return {PATH: super().__mapping__()["/shop.Shop/Get"]}
 
 
 async def call(channel):

@@ -168,19 +168,37 @@ async def test_queue_drains_quickly_beside_long_passes_of_the_host(each, calls):
 
 
 @pytest.mark.parametrize("work", [before_await, after_await])
-@pytest.mark.parametrize("pause", [0, 2])
-async def test_no_pass_is_long_while_a_burst_runs_even_after_a_pause_of_the_process(work, pause):
+async def test_no_pass_is_long_while_a_burst_runs(work):
     gaps = []
 
     async def measure():
-        await anyio.sleep(0.1)
-        compute(pause)
         while True:
             gaps.append(await seconds_of(partial(anyio.sleep, 0.001)))
 
     async with callers(1) as [call], anyio.create_task_group() as tasks:
         tasks.start_soon(measure)
         assert await burst(partial(call, work), 100) == {Status.OK: 100}
+        tasks.cancel_scope.cancel()
+    assert max(gaps) < 0.35
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_pause_of_the_process_is_not_followed_by_a_long_pass():
+    gaps, paused = [], anyio.Event()
+
+    async def cheap():
+        paused.set()
+
+    async def host():
+        await paused.wait()
+        compute(2)
+        while True:
+            gaps.append(await seconds_of(anyio.lowlevel.checkpoint))
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(host)
+        works = iter([before_await] + [cheap] * 30 + [before_await] * 100)
+        assert await burst(lambda: call(next(works)), 131) == {Status.OK: 131}
         tasks.cancel_scope.cancel()
     assert max(gaps) < 0.35
 
@@ -319,7 +337,7 @@ async def test_cooperative_handlers_keep_their_goodput():
 async def test_handlers_that_poll_a_slow_supplier_on_a_busy_loop_get_no_limit():
     async def poll():
         while True:
-            await anyio.sleep(0.001)
+            await anyio.lowlevel.checkpoint()
             compute(0.00001)
 
     async with callers(1) as [call], anyio.create_task_group() as tasks:

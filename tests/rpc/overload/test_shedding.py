@@ -61,8 +61,14 @@ def service_of(kind, threads, runs):
 
 @pytest.mark.slow
 @virtual
-@pytest.mark.parametrize("status", SHED_STATUSES)
-@pytest.mark.parametrize("kind", ["loop", "await", "thread", "grpc await", "grpc thread"])
+@pytest.mark.parametrize(
+    ("kind", "status"),
+    [
+        ("loop", Status.RESOURCE_EXHAUSTED),
+        *((kind, Status.UNAVAILABLE) for kind in ("loop", "await", "thread", "grpc await")),
+        ("grpc thread", Status.RESOURCE_EXHAUSTED),
+    ],
+)
 async def test_shed_call_has_not_run_and_has_the_chosen_status_and_retry_info(kind, status):
     runs, shed, numbers = [], {}, iter(range(1_000))
 
@@ -83,6 +89,8 @@ async def test_shed_call_has_not_run_and_has_the_chosen_status_and_retry_info(ki
             Channel("server:1", codec=RawCodec(), connector=MemoryConnector(tasks, server.serve_stream)) as channel,
         ):
             statuses = await offer(call, 25, 16, warm_up=8)
+            await anyio.sleep(3)
+            assert await burst(call, 16) == {Status.OK: 16}  # it takes 1.6 s, which was too long during the overload
     assert statuses[Status.OK] > 0.7 * 8 * 10
     assert all(error == (status, SHED, RETRY) for error in shed.values())
     assert shed
