@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections import Counter
 from math import frexp, inf
+from sys import float_info
 from typing import ClassVar, Final, NamedTuple, TypeAlias
 
 NEAR_MISS: Final = 0.75
@@ -57,6 +58,8 @@ def kind_of(method: str, timeout: float) -> Kind:
     """
     if timeout == inf:
         return method, None
+    if timeout <= 0:  # it has expired, and frexp() would put it with calls that have a second
+        return method, float_info.min_exp
     _, exponent = frexp(_KIND_SCALE * timeout)
     return method, exponent
 
@@ -95,7 +98,7 @@ class Outcome(NamedTuple):
 class WaitLimit:
     """The time that calls of one kind may wait in a queue. It is unlimited until there is evidence of overload.
 
-    The owner discards it when the queue is empty. Threads may share it: a lost update only delays the next change.
+    The owner discards or resets it when the queue is empty. Threads may share it: a lost update only delays the next change.
 
     Attributes:
         first_miss: The time at which the present series of misses began.
@@ -104,6 +107,10 @@ class WaitLimit:
     __slots__ = ("_cut_at", "_near_misses", "_seconds", "first_miss")
 
     def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all evidence, because the queue is empty."""
         self.first_miss = self._cut_at = -inf
         self._seconds = inf
         self._near_misses = 0

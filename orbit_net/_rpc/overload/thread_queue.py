@@ -31,15 +31,15 @@ class ThreadTicket:
         """Return whether the call may run, now that it has a thread."""
         waited = self._waited = stopwatch.now() - self._queued
         limit = self._pacer.thread_limits.get(self._kind)
+        if limit is not None and waited < _NO_WAIT:
+            limit.reset()
         self._is_shed = limit is not None and waited > limit.seconds(self._queued_at + waited)
         return not self._is_shed
 
     def end(self) -> None:
         """Record the outcome of the call, which has ended."""
         pacer = self._pacer
-        limits = pacer.thread_limits
-        if self._waited is not None and self._waited < _NO_WAIT:  # the queue was empty
-            limits.pop(self._kind, None)
+        if self._waited is not None and self._waited < _NO_WAIT:
             return
         now = pacer.backend.clock()
         elapsed = now - self._queued_at
@@ -50,5 +50,6 @@ class ThreadTicket:
             method, _ = self._kind
             pacer.report_shed(method, "all handler threads are busy")
         if not self._is_shed:
+            limits = pacer.thread_limits
             limit = limits[self._kind] = limits.get(self._kind) or WaitLimit()
             limit.record(now, outcome)

@@ -4,12 +4,14 @@ import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import count
+from math import inf
 
 import anyio
 import anyio.lowlevel
 import pytest
 
 from orbit_net._base.observe.topics import stopwatch
+from orbit_net._rpc.overload.limits import kind_of
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.client import Channel
 from orbit_net.interceptors import ConcurrencyLimit
@@ -313,6 +315,35 @@ async def test_call_that_expires_while_it_is_held_back_computes_only_in_a_shield
     assert next(computed) == 100 if shielded else next(computed) < 30
 
 
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+@pytest.mark.parametrize("awaits_again", [False, True])
+async def test_program_that_cancels_the_tasks_of_held_handlers_ends_only_their_calls(awaits_again):
+    handlers, event = [], asyncio.Event()
+
+    async def work():
+        handlers.append(asyncio.current_task())
+        await event.wait()
+        compute(COST)
+        if awaits_again:
+            await asyncio.sleep(100)
+
+    async def cancel():
+        await anyio.sleep(0.1)
+        event.set()
+        await anyio.sleep(0.3)
+        assert current_pacer().held > 10
+        for task in handlers:
+            task.cancel()
+
+    async with callers(1) as [call], anyio.create_task_group() as tasks:
+        tasks.start_soon(cancel)
+        began = anyio.current_time()
+        statuses = await burst(partial(call, work), 50)
+        assert statuses[Status.OK] == (0 if awaits_again else 50)
+        assert anyio.current_time() - began < 2
+        await call(nothing)
+
+
 async def test_handler_that_waits_for_the_pacer_itself_blocks_no_round():
     """It does so if it calls an ASGI application of this library in its own task."""
 
@@ -349,6 +380,11 @@ async def test_misses_of_impatient_calls_shed_no_patient_ones():
     async with callers(1) as [call], anyio.create_task_group() as tasks:
         tasks.start_soon(offer, partial(call, before_await, timeout=0.2), 10, 4)
         assert await burst(partial(call, before_await, timeout=5), 200) == {Status.OK: 200}
+
+
+@pytest.mark.parametrize("expired", [0, -1])
+async def test_call_that_has_expired_shares_no_evidence_with_others(expired):
+    assert kind_of("", expired) not in {kind_of("", timeout) for timeout in (0.001, 0.5, 1, 2, inf)}
 
 
 async def test_calls_that_expire_in_one_pause_of_the_host_shed_no_later_ones():
