@@ -6,6 +6,7 @@ a failure. The library's jitter is seeded too; ``TEST_ORBIT_NET_SEED`` changes t
 
 import gc
 import sys
+from random import Random
 
 import pytest
 from hypothesis import settings
@@ -99,6 +100,13 @@ def site(tmp_path_factory):
     from support.certificates import Site
 
     return Site(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture
+def seeded_trio(monkeypatch):
+    """Seed the order in which trio runs the tasks that are ready, for a test whose figures depend on it."""
+    monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
+    monkeypatch.setattr("trio._core._run._r", Random(SEED))
 
 
 @pytest.fixture

@@ -161,8 +161,7 @@ class Servicers(BaseServicers):
         if handler is None:
             raise GRPCError(Status.UNIMPLEMENTED, NOT_FOUND)
         self._admit(call)
-        if not (handler.request_streaming or handler.response_streaming):
-            call._runner.treat_as_unary()
+        call._runner.is_unary = not (handler.request_streaming or handler.response_streaming)
         context = None
         try:
             # A single request is awaited here, so that a slow client holds no thread.

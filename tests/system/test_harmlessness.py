@@ -16,7 +16,7 @@ from orbit_net.status import Status
 from support.seeding import SEED
 from support.workloads import REFUSED, SECONDS, THREADS, Script, Stream, draw, serving
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("virtual_time")]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("seeded_trio", "virtual_time")]
 
 WORKLOADS = int(os.environ.get("TEST_ORBIT_NET_WORKLOADS", "12"))
 SLACK = 2.5
@@ -28,7 +28,7 @@ async def healthy_workload(number):
     workload = draw(f"{SEED} {number}")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Pacer, "is_open", lambda _: True)
-        patch.setattr("orbit_net._rpc.overload.work._STALL", inf)
+        patch.setattr("orbit_net._cluster.actors.leased_work._STALL", inf)
         async with serving(replace(workload, is_limited=False)) as harness:
             results = await harness.run(workload)
     assert failures(results) == []

@@ -120,6 +120,23 @@ class _Future:
         return self._future  # type: ignore[no-any-return]
 
 
+class _Parked:
+    """A :class:`Wakeup` for the current trio task, whose wait cannot be cancelled. Set it once, during that wait."""
+
+    __slots__ = ("_task",)
+
+    def __init__(self) -> None:
+        self._task = trio_module().lowlevel.current_task()
+
+    def set(self) -> None:
+        trio_module().lowlevel.reschedule(self._task)
+
+    def wait(self) -> Awaitable[object]:
+        lowlevel = trio_module().lowlevel
+        waiting: Awaitable[object] = lowlevel.wait_task_rescheduled(lambda _: lowlevel.Abort.FAILED)
+        return waiting
+
+
 def resume_now(future: Any, result: object = None) -> None:
     """Complete an asyncio future and run the task that awaits it, until it waits again. Only for a loop callback.
 
@@ -196,6 +213,7 @@ class EventLoop:
         "call_soon",
         "clock",
         "current_task",
+        "new_firm_wakeup",
         "new_scope",
         "new_wakeup",
         "spawn",
@@ -220,6 +238,8 @@ class EventLoop:
         """Like ``call_soon``, but only from the loop's thread. That saves a system call on asyncio."""
         self.new_scope = type(anyio.CancelScope())
         self.new_wakeup = wakeups(loop)
+        self.new_firm_wakeup: Callable[[], Wakeup] = _Parked if self._is_trio else self.new_wakeup
+        """On trio, a wakeup whose wait ignores cancellation without a shield. On asyncio, the usual one."""
         self.spawn = spawner(loop)
 
     def is_here(self) -> bool:

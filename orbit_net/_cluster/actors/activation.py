@@ -18,6 +18,7 @@ from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecyc
 from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
+from orbit_net._cluster.actors.leased_work import LeasedWork
 from orbit_net._cluster.actors.mailbox import OVERLOADED, Mailbox
 from orbit_net._cluster.actors.reply_to import BLOCKED, LOST
 from orbit_net._cluster.actors.runner import INTERRUPTED
@@ -46,7 +47,6 @@ Result = TypeVar("Result")
 
 _log = logging.getLogger("orbit_net.messaging")
 
-_STARTED: Final = Lane.STARTED  # hot path: on Python 3.11, looking a member up on its enum is slow
 _LEASE: Final = "the node lost its lease before the method started"
 _BLOCKED: Final = InvocationFailure(BLOCKED, LOST)
 _BACKED_OFF: Final = Failure("the method is backed off, because it has blocked the event loop of its node", full=True)
@@ -160,7 +160,7 @@ class Activation:
     @property
     def is_held(self) -> bool:
         """Whether the running turn could continue, but waits for the pacer."""
-        return self._current is not None and self._current.is_held
+        return isinstance(self._current, LeasedWork) and self._current.is_held
 
     def sweep(self) -> None:
         """Drop queued turns whose callers have timed out or disconnected."""
@@ -565,7 +565,7 @@ class Activation:
             await self._pacer.wait(f"{self.actor_type.name}.{name}", self.clock(), inf, Lane.STARTED)
 
     async def _run_hook(self, name: str, hook: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        work = self._timed(name, hook(), None)
+        work = self._timed(name, hook())
         try:
             result: Result = await work
         finally:
@@ -575,15 +575,15 @@ class Activation:
     def _admit(self, turn: Turn, method: str, run: Callable[[Turn], Coroutine[Any, Any, Any]]) -> Work | None:
         """Return the work of a turn, or None if the limit of its method sheds it. A nested call is never limited."""
         steps = run(turn)
-        work = self._timed(method, steps, turn.source)
+        work = self._timed(method, steps)
         is_limited = self._pacer.running_limits and turn.timeout < inf and turn.calling_actor is None
-        if is_limited and not work.admit(turn.timeout):
+        if is_limited and not work.admit(turn.timeout, turn.source):
             steps.close()
             return None
         return work
 
-    def _timed(self, method: str, call: Coroutine[Any, Any, Any], source: object) -> Work:
-        return Work(call, self._pacer, f"{self.actor_type.name}.{method}", _STARTED, source)
+    def _timed(self, method: str, call: Coroutine[Any, Any, Any]) -> Work:
+        return (Work if self.claim is None else LeasedWork)(call, self._pacer, f"{self.actor_type.name}.{method}")
 
     def _has_cost_lease(self, work: Work, method: str) -> bool:
         """If work that has ended has cost the lease, back its method off and return True."""

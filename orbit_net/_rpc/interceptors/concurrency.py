@@ -17,7 +17,7 @@ from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, whole
 from orbit_net._rpc.overload.adaptive_limit import AdaptiveLimit
-from orbit_net._rpc.overload.limits import has_timed_out, kind_of
+from orbit_net._rpc.overload.limits import has_timed_out
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.shedding import SHED, SHED_STATUSES, is_essential
 from orbit_net._rpc.overload.start_queue import MAX_KINDS
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._base.aio.backend import EventLoop
-    from orbit_net._rpc.overload.limits import Kind
 
 
 _counting: Final = fork_safe_lock()
@@ -60,7 +59,7 @@ class ConcurrencyLimit:
             raise invalid_argument("ConcurrencyLimit.status", status, "RESOURCE_EXHAUSTED or UNAVAILABLE")
         if limit is None and queue:
             raise invalid_argument("ConcurrencyLimit.queue", queue, "0 unless a limit is given")
-        self._methods: BoundedDict[Kind, AdaptiveLimit] | None = BoundedDict(MAX_KINDS) if limit is None else None
+        self._methods: BoundedDict[str, AdaptiveLimit] | None = BoundedDict(MAX_KINDS) if limit is None else None
         self.limit = limit or 0
         self.queue = queue
         self.active = 0
@@ -92,18 +91,17 @@ class ConcurrencyLimit:
 
     async def _run_adaptively(
         self,
-        methods: BoundedDict[Kind, AdaptiveLimit],
+        methods: BoundedDict[str, AdaptiveLimit],
         call: ServerStream[Any, Any],
         proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]],
     ) -> None:
         clock = stopwatch.now  # not an event loop's clock: the servers of several loops may share this limit
         began, deadline = clock(), call.deadline
         timeout = inf if deadline is None else deadline.time_remaining()
-        kind = kind_of(call.method, timeout)
         connection = call._stream.connection.writer  # noqa: SLF001
         with _counting:
-            limit = methods[kind] = methods.get(kind) or AdaptiveLimit()
-            concurrency = limit.enter(call, connection, began, timeout)
+            limit = methods[call.method] = methods.get(call.method) or AdaptiveLimit()
+            concurrency = limit.enter(call, connection, began)
             if not concurrency:
                 raise self._rejection(call, f"{SHED} (ConcurrencyLimit)")
             self.active += 1

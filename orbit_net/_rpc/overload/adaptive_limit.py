@@ -6,7 +6,7 @@ from latency, and then tests its inference.
 1. A queue makes calls slow before it makes them late, and it makes all of them slow. So the limit starts when no call
    is fast any more, some are slow, several have missed their deadlines, and concurrency has grown meanwhile. An outage,
    a long poll or a long tail does not look like that.
-2. It starts at the concurrency at which calls were last fast, and then steers like any :class:`RunningLimit`. The
+2. It starts at the concurrency at which calls last took half as long, and steers like any :class:`RunningLimit`. The
    latency above that of the fastest call counts as time in the queue.
 3. Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a quarter and
    latency has not, the backend itself has become slow. The limit ends, and that latency is the new baseline.
@@ -16,7 +16,7 @@ from latency, and then tests its inference.
 
 from __future__ import annotations
 
-from math import inf
+from math import frexp, inf
 from typing import Final
 
 from orbit_net._rpc.overload.limits import MIN_RUNNING, MISSES, Outcome, RunningLimit
@@ -28,6 +28,8 @@ _SLOW: Final = 0.5
 """The share of the time between the baseline and the timeout from which a call is slow."""
 _GROWTH: Final = 1.5
 """The growth of concurrency that suggests a queue. A queue doubles it between slow and late; steady load does not."""
+_RECENT: Final = 2
+"""Latencies for which the highest concurrency is kept. In a burst, any one call may have started first."""
 _TRIVIAL: Final = 0.05
 """The share of the mean latency below which a call, such as a cache hit, has bypassed the queue and is ignored."""
 _SMOOTHING: Final = 1 / 32
@@ -39,7 +41,7 @@ _RETRY: Final = 4.0
 
 
 class AdaptiveLimit(RunningLimit):
-    """The limit of one kind of call, inferred from latency.
+    """The limit of one method, inferred from latency.
 
     Attributes:
         active: The number of running calls, also of those that hang and no longer count against the limit.
@@ -52,8 +54,8 @@ class AdaptiveLimit(RunningLimit):
         self.active = 0
         self._baseline = inf
         self._mean = 0.0
-        self._fast_concurrency, self._fast_at = inf, -inf
-        """The highest concurrency at which a recent call was fast, and the time of that call."""
+        self._by_latency: dict[int, tuple[float, int]] = {}
+        """For each power of two of the latency: the time and concurrency of the recent call with the highest."""
         self._has_slowed = False
         self._misses = 0
         self._peak_concurrency, self._peak_latency = 0, 0.0
@@ -63,9 +65,9 @@ class AdaptiveLimit(RunningLimit):
         self._failing_since = inf
         """The time of the last fast call, or of the end of the last limit."""
 
-    def enter(self, call: object, source: object, now: float, timeout: float) -> int:
-        """Admit a call and return the concurrency with it, or reject it and return 0. ``timeout`` may be infinite."""
-        if not self.admit(call, source, now, self._timeout_or_patience(timeout)):
+    def enter(self, call: object, source: object, now: float) -> int:
+        """Admit a call and return the concurrency with it, or reject it and return 0."""
+        if not self.admit(call, source, now):
             return 0
         self.active += 1
         return self.active
@@ -76,14 +78,20 @@ class AdaptiveLimit(RunningLimit):
         self.release(call)
 
     def observe(self, now: float, latency: float, concurrency: int, timeout: float, *, is_cancelled: bool) -> None:
-        """Adapt to a call that has finished or timed out. ``concurrency`` is the result of its :meth:`enter`."""
+        """Adapt to a call that has finished or timed out. ``concurrency`` is the result of its :meth:`enter`.
+
+        ``timeout`` is infinite for a call without a deadline.
+        """
         self._mean += _SMOOTHING * (latency - self._mean)
         if latency < _TRIVIAL * self._mean:
             return
         if not is_cancelled:
             self._baseline = min(self._baseline, latency)
+            self._note_latency(now, latency, concurrency)
+        if timeout == inf:
+            timeout = _PATIENCE + _PATIENCE_FACTOR * self._baseline
         # From here on, all times are those beyond the baseline.
-        available = self._timeout_or_patience(timeout) - self._baseline
+        available = timeout - self._baseline
         if not available > 0:  # no call has ever been in time
             return
         queued = max(0.0, latency - self._baseline)
@@ -96,30 +104,41 @@ class AdaptiveLimit(RunningLimit):
         if arrived >= self._limited_at:
             self._verify(now, call, latency, concurrency)
 
-    def _timeout_or_patience(self, timeout: float) -> float:
-        return timeout if timeout < inf else _PATIENCE + _PATIENCE_FACTOR * self._baseline
+    def _note_latency(self, now: float, latency: float, concurrency: int) -> None:
+        _, power = frexp(latency)
+        noted_at, highest = self._by_latency.get(power, (-inf, 0))
+        if concurrency >= highest or now - noted_at > _RECENT * latency:
+            self._by_latency[power] = now, concurrency
+
+    def _concurrency_at_half(self, latency: float) -> float:
+        """Return the concurrency at which calls last took about half as long, or less. Infinite if none has.
+
+        The timeout is no measure for this. It shrinks while a client queues calls for a stream of its connection.
+        """
+        _, power = frexp(latency / _GROWTH)
+        faster = [noted for one, noted in self._by_latency.items() if one < power]
+        _, concurrency = max(faster, default=(0.0, inf))
+        return concurrency
 
     def _infer_queue(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
         if call.waited <= _SLOW * call.timeout:
             self._has_slowed = False
             self._misses = 0
             self._failing_since = now
-            if concurrency >= self._fast_concurrency or now - self._fast_at > call.timeout:
-                self._fast_concurrency, self._fast_at = concurrency, now
         elif not call.is_miss:
             self._has_slowed = True
         elif self._has_slowed or (self._has_helped and now - self._failing_since > _RETRY * latency):
             self._misses += 1
-            if self._misses >= MISSES and concurrency >= _GROWTH * self._fast_concurrency:
+            if self._misses >= MISSES and concurrency >= _GROWTH * (fewer := self._concurrency_at_half(latency)):
                 self._wait.cut(now, call.timeout)
-                self._impose(now, self._fast_concurrency)
+                self._impose(now, fewer, latency)
                 self._clear_probe()
         elif not call.is_cancelled:
             self._baseline = latency  # a jump, which no queue causes; the next fast call undoes this
 
     def _verify(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
         """End the limit if fewer calls have not been faster."""
-        if call.waited <= self._wait.seconds(now):
+        if call.waited <= self._target(now):
             self._has_helped = True
             self._clear_probe()
             return

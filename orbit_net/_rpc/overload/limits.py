@@ -14,7 +14,7 @@ An example, with a timeout of 1 s at twice the capacity::
     t = 0       The queue grows, and every call is served.
     t = 2       Calls wait 1 s, and begin to expire in the queue.
     t = 2.25    They still do. From now on a call is shed once it has waited 0.5 s.
-    t = 7       The limit has relaxed to 0.75 s, and four calls in a row nearly miss. It is halved.
+    t = 4.25    The limit has relaxed to 0.6 s, and four calls in a row nearly miss. It is halved.
     later       The load falls, the queue empties, and the limit is gone.
 """
 
@@ -25,7 +25,9 @@ from math import frexp, inf
 from sys import float_info
 from typing import ClassVar, Final, NamedTuple, TypeAlias
 
-NEAR_MISS: Final = 0.75
+_NEARLY_ALL: Final = 0.75
+"""The share of its timeout that a call must have waited to blame the queue, or have lasted to count as timed out."""
+_NEAR_MISS: Final = 0.6
 """The share of its timeout from which a call may be late for its client, whose timer also ran in sockets and nodes."""
 QUEUED: Final = 0.2
 """The share of its timeout for which a call must have waited, for its result to say anything about a queue."""
@@ -42,7 +44,7 @@ _CUT: Final = 0.5
 _RELAX: Final = 0.05
 """Seconds by which the permitted wait grows per second. Otherwise shedding could sustain itself."""
 _GAIN: Final = 0.25
-"""The most by which one call changes a limit on running calls. Feedback comes late, so more would oscillate."""
+"""The step by which one call changes a limit on running calls. Feedback comes late, so more would oscillate."""
 _MEAN_WAIT: Final = 0.5
 """The mean wait as a share of the permitted one. Of calls that start together, the last waits twice the mean."""
 _KIND_SCALE: Final = 0.7
@@ -66,7 +68,7 @@ def kind_of(method: str, timeout: float) -> Kind:
 
 def has_timed_out(elapsed: float, timeout: float) -> bool:
     """Return whether a call was cancelled for its timeout. The client's timer starts before the server's."""
-    return elapsed > NEAR_MISS * timeout
+    return elapsed > _NEARLY_ALL * timeout
 
 
 class Outcome(NamedTuple):
@@ -86,19 +88,19 @@ class Outcome(NamedTuple):
 
     @property
     def is_near_miss(self) -> bool:
-        """Whether the call has used up its timeout, or nearly."""
-        return has_timed_out(self.elapsed, self.timeout)
+        """Whether the call has left too little of its timeout for the time that we cannot see."""
+        return self.elapsed > _NEAR_MISS * self.timeout
 
     @property
     def is_miss(self) -> bool:
         """Whether the call has missed its deadline."""
-        return self.elapsed >= self.timeout or (self.is_cancelled and self.is_near_miss)
+        return self.elapsed >= self.timeout or (self.is_cancelled and has_timed_out(self.elapsed, self.timeout))
 
 
 class WaitLimit:
     """The time that calls of one kind may wait in a queue. It is unlimited until there is evidence of overload.
 
-    The owner discards or resets it when the queue is empty. Threads may share it: a lost update only delays the next change.
+    The owner discards or resets it when the queue is empty. Threads may share it: a lost update only delays a change.
 
     Attributes:
         first_miss: The time at which the present series of misses began.
@@ -134,7 +136,7 @@ class WaitLimit:
         """Adapt to the outcome of a call."""
         if self.is_active:
             self._adjust(now, call)
-        elif call.is_miss and call.waited > NEAR_MISS * call.timeout:
+        elif call.is_miss and call.waited > _NEARLY_ALL * call.timeout:
             self._count_miss(now, call)
 
     def _count_miss(self, now: float, call: Outcome) -> None:
@@ -169,6 +171,8 @@ class RunningLimit:
 
     def __init__(self) -> None:
         self.limit = inf
+        self._timeout = inf
+        """That of the calls whose misses have started the limit."""
         self._wait = WaitLimit()
         self._running: dict[object, tuple[float, object]] = {}
         """The start time and the connection of each counted call, the oldest first."""
@@ -177,11 +181,12 @@ class RunningLimit:
         self._completed = 0
         """The calls that have run to their end since the first miss."""
 
-    def admit(self, call: object, source: object, now: float, timeout: float) -> bool:
+    def admit(self, call: object, source: object, now: float) -> bool:
         """Count a starting ``call`` of the connection ``source`` until :meth:`release`, or return False to shed it."""
-        if self.limit < inf and now - self._needed_at > self._CALM * timeout:
-            self._lift()
-        self._release_hanging(now - _MEMORY * timeout)
+        if self.limit < inf:
+            self._release_hanging(now - _MEMORY * self._timeout)
+            if now - self._needed_at > self._CALM * self._timeout:
+                self._lift()
         if len(self._running) >= self.limit and not self._is_within_share(source):
             self._needed_at = self._refused_at = now
             return False
@@ -200,12 +205,10 @@ class RunningLimit:
 
     def record(self, now: float, call: Outcome, waited_to_start: float = 0.0) -> None:
         """Adapt to a call that has ended. Its ``waited`` is the time in queues after its start."""
-        has_queued = call.waited >= QUEUED * call.timeout
-        call = call._replace(waited=call.waited + waited_to_start)  # it started behind the same work
         if self.limit < inf:
             self._steer(now, call, now - call.elapsed)
-        elif has_queued and now - self._unqueued_at > _MEMORY * call.timeout:
-            self._collect_evidence(now, call)
+        elif call.waited >= QUEUED * call.timeout and now - self._unqueued_at > _MEMORY * call.timeout:
+            self._collect_evidence(now, call._replace(waited=call.waited + waited_to_start))
 
     def note_unqueued(self, now: float) -> None:
         """Record that a call has succeeded without meeting the queue. While such calls exist, no limit starts.
@@ -223,10 +226,11 @@ class RunningLimit:
             self._completed += 1
         if self._wait.is_active:
             throughput = self._completed / (now - first_miss)
-            self._impose(now, throughput * self._wait.seconds(now))  # Little's law
+            self._impose(now, throughput * self._wait.seconds(now), call.timeout)  # Little's law
 
-    def _impose(self, now: float, limit: float) -> None:
+    def _impose(self, now: float, limit: float, timeout: float) -> None:
         self.limit = max(MIN_RUNNING, limit)
+        self._timeout = timeout
         self._limited_at = self._needed_at = now
 
     def _steer(self, now: float, call: Outcome, arrived: float) -> None:
@@ -235,10 +239,15 @@ class RunningLimit:
         if arrived < self._limited_at:
             return  # it shows the queue from before the limit
         self._wait.record(now, call)
-        slack = 1 - call.waited / (_MEAN_WAIT * self._wait.seconds(now))
-        if slack > 0 and self._refused_at < arrived:
-            return  # a limit that is not reached would grow until it no longer held when it is needed
-        self.limit = max(MIN_RUNNING, self.limit + _GAIN * max(slack, -1))
+        # A fixed step: one in proportion to the error would leave a slow backend at a low limit for long.
+        if call.waited > self._target(now):
+            self.limit = max(MIN_RUNNING, self.limit - _GAIN)
+        elif self._refused_at >= arrived:  # a limit that is not reached must not grow, or it would fail when it is
+            self.limit += _GAIN
+
+    def _target(self, now: float) -> float:
+        """Return the mean wait that the limit steers towards."""
+        return _MEAN_WAIT * self._wait.seconds(now)
 
     def _lift(self) -> None:
         self.limit = inf

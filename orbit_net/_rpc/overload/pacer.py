@@ -28,7 +28,9 @@ from orbit_net._rpc.overload.limits import kind_of
 from orbit_net._rpc.overload.start_queue import MAX_KINDS, Lane, StartQueue, Ticket
 
 if TYPE_CHECKING:
-    from orbit_net._base.aio.backend import EventLoop
+    from collections.abc import Callable
+
+    from orbit_net._base.aio.backend import EventLoop, Wakeup
     from orbit_net._rpc.overload.limits import Kind, RunningLimit, WaitLimit
 
 _log: Final = logging.getLogger("orbit_net.server")
@@ -49,11 +51,8 @@ class Pacer(StartQueue):
     Attributes:
         shed: The number of calls that were refused, or that expired in a queue.
         spent: The seconds of all timed steps in this pass.
-        resumed: The seconds of those after an await, without the longest.
-        longest: The seconds of that longest step.
+        deferred: The part of ``spent`` in which calls have computed after an await, each for the first time.
         last_pass: The seconds of the previous pass, if the loop was busy then.
-        is_stalled: Whether steps after an await have to queue too.
-        held: The number of such steps in the queue.
         is_counting: Whether the callback for the next pass is scheduled.
         running_limits: The limits of the calls that have queued after their start.
         thread_limits: The limits of the calls that wait for a handler thread.
@@ -62,9 +61,9 @@ class Pacer(StartQueue):
     def __init__(self, backend: EventLoop) -> None:
         super().__init__()
         self.backend = backend
-        self.shed = self.held = 0
-        self.spent = self.resumed = self.longest = self.last_pass = 0.0
-        self.is_stalled = self.is_counting = False
+        self.shed = 0
+        self.spent = self.deferred = self.last_pass = 0.0
+        self.is_counting = False
         self.running_limits: BoundedDict[Kind, RunningLimit] = BoundedDict(MAX_KINDS)
         self.thread_limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._pass_began = 0.0
@@ -75,11 +74,18 @@ class Pacer(StartQueue):
         self._blocking_log = KeyedLogRateLimiter()
 
     async def wait(
-        self, name: str, arrived: float, timeout: float = inf, lane: Lane = Lane.CALLS, source: object = None
+        self,
+        name: str,
+        arrived: float,
+        timeout: float = inf,
+        lane: Lane = Lane.CALLS,
+        source: object = None,
+        *,
+        new_wakeup: Callable[[], Wakeup] | None = None,
     ) -> Ticket | None:
         """Wait until work of the method ``name`` may run, which it must do without an await. None means shed it.
 
-        The arguments are the attributes of its :class:`Ticket`.
+        The arguments are the attributes of its :class:`Ticket`. ``new_wakeup`` replaces that of the event loop.
         """
         clock = self.backend.clock
         ticket = Ticket(kind_of(name, timeout), clock(), arrived, timeout, lane, source)
@@ -87,7 +93,7 @@ class Pacer(StartQueue):
         is_cancelled = True
         try:
             while not self.is_overdue(ticket, clock()):
-                await self._wait_for_round(ticket)
+                await self._wait_for_round(ticket, (new_wakeup or self.backend.new_wakeup)())
                 if self.allowance > 0 and not self.is_overdue(ticket, now := clock()):
                     self.start(ticket, now)
                     if now - ticket.queued >= _REPORTED:
@@ -99,8 +105,7 @@ class Pacer(StartQueue):
                 self.report_shed(name, "the event loop is busy")
         return None
 
-    async def _wait_for_round(self, ticket: Ticket) -> None:
-        wakeup = self.backend.new_wakeup()
+    async def _wait_for_round(self, ticket: Ticket, wakeup: Wakeup) -> None:
         ticket.wakeup = wakeup
         if not self.is_counting:
             self.count_passes()
@@ -123,13 +128,11 @@ class Pacer(StartQueue):
     def _end_of_pass(self) -> None:
         now = stopwatch.now()
         seconds = now - self._pass_began
-        # Steps that stalled the loop earn no allowance: more of them are in the queue, and would stall it again.
-        self.end_pass(seconds - self.resumed - self.longest if self.is_stalled else seconds)
+        self.end_pass(seconds, self.deferred)
         self.is_counting = bool(self.waiting) or self.spent > BUSY or self.allowance < BUDGET
         self.last_pass = seconds if self.is_counting else 0.0
         self._pass_began = now
-        self.spent = self.resumed = self.longest = 0.0
-        self.is_stalled = self.held > 0
+        self.spent = self.deferred = 0.0
         # trio runs a pass in either direction, so the tasks of the last round may be still to come. They get one pass.
         self._is_deferred = self._woken > 0 and not self._is_deferred
         if self.waiting and self.allowance > 0 and not self._is_deferred:

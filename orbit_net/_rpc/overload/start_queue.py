@@ -7,6 +7,18 @@ which each pass of the loop renews. Work that finds it used up takes a ticket, a
 Only passes renew the allowance, never a timer. Work therefore does not wait while the loop is idle, and a frozen
 clock stops nothing.
 
+The allowance covers a call up to its first await, which is not enough for this handler::
+
+    async def render(self, request):
+        rows = await database.fetch(request.query)
+        return build_report(rows)  # 20 ms
+
+Its start is cheap, so the calls that arrived during one long pass would all start together, and make the next pass
+longer still. So once such *deferred* work has stalled a pass, each round starts just one call, or more if other tasks
+make the passes long. That goes on while calls queue. If the await is short, the first calls resume before many others
+have started, and set the pace. If it is long, the loop is idle meanwhile, all of them start, and only a
+:class:`~orbit_net._rpc.overload.limits.RunningLimit` helps.
+
 Any order but the loop's own delays some call. Two shares bound that delay:
 
 - Queued work gets two thirds of the loop when other tasks are busy too.
@@ -43,6 +55,8 @@ _SHARE_OF_LOOP: Final = 2
 """Seconds that queued work earns for each second that other tasks have run."""
 _SHARE_OF_OLDEST: Final = 2
 """Seconds that the oldest work gets for each second in which connections take turns."""
+_STALL: Final = 0.1
+"""Seconds of deferred work in one pass that count as a stall. A health check needs three passes."""
 _PER_WAKEUP: Final = 0.0002
 """Seconds of other tasks for which a round may try one more ticket. A vain try costs a tenth of that."""
 
@@ -139,6 +153,7 @@ class StartQueue:
         self._lanes = [_LaneQueue() for _ in Lane]
         self._limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._round = 0
+        self._round_at = 0.0
         self._lane = Lane.CALLS
         """The lane of the present round."""
         self._tries = [1] * len(Lane)
@@ -147,6 +162,8 @@ class StartQueue:
         self._is_spent = False
         """Whether the present round has used up the allowance."""
         self._others = 0.0
+        self._ramp: int | None = None
+        """After a stall, the most new calls that the next round may start."""
 
     def is_open(self) -> bool:
         """Return whether work may start without a ticket."""
@@ -166,9 +183,11 @@ class StartQueue:
 
     def is_overdue(self, ticket: Ticket, now: float) -> bool:
         """Return whether the work has expired, or has waited so long that it is shed."""
-        waited = now - ticket.arrived
+        if now - ticket.arrived >= ticket.timeout:
+            return True
+        # As of the last round. The oldest call is always close to the limit, and a round must not lose its choice.
         limit = self._limits.get(ticket.kind)
-        return waited >= ticket.timeout or (limit is not None and waited > limit.seconds(now))
+        return limit is not None and self._round_at - ticket.arrived > limit.seconds(self._round_at)
 
     def start(self, ticket: Ticket, now: float) -> None:
         """Remove the ticket of work that runs now."""
@@ -198,11 +217,20 @@ class StartQueue:
 
     # --- passes and rounds ---
 
-    def end_pass(self, seconds: float) -> None:
-        """Renew the allowance after a pass of the event loop that took so long."""
+    def end_pass(self, seconds: float, deferred: float) -> None:
+        """Renew the allowance after a pass of the event loop. ``deferred`` of its ``seconds`` were deferred work."""
         used = self._granted - self.allowance
-        self._others = max(0.0, seconds - used)
         self._is_spent = self._is_spent or self.allowance <= 0
+        # Once the loop has stalled, deferred work gets no more of a pass than the allowance would give it.
+        share = max(BUDGET, _SHARE_OF_LOOP * (seconds - used - deferred))
+        if deferred > (_STALL if self._ramp is None else min(share, _STALL)):
+            self._ramp = 1
+            seconds -= deferred
+            if not self.waiting:
+                self.allowance -= deferred  # so that the calls that have arrived meanwhile queue
+        elif not self.waiting and self.allowance >= BUDGET - _PER_PASS:
+            self._ramp = None
+        self._others = max(0.0, seconds - used)
         earned = min(max(_PER_PASS, _SHARE_OF_LOOP * self._others), _MAX_ALLOWANCE)
         most = BUDGET
         if self.waiting:
@@ -213,9 +241,16 @@ class StartQueue:
     def next_round(self, now: float) -> list[Ticket]:
         """Return the tickets that should try to run, and the overdue ones among them."""
         self._plan_tries()
+        self._round_at = now
         self._round = (self._round + 1) % len(_ROUNDS)
         self._lane = next(lane for lane in (_ROUNDS[self._round], *Lane) if self._lanes[lane].tickets)
         chosen, tries = [], self._tries[self._lane]
+        if self._ramp is not None and self._lane is not Lane.STARTED:
+            if self._others > _PER_PASS:
+                tries = min(tries, self._ramp)
+                self._ramp += 1
+            else:  # short passes come often enough
+                tries = 1
         for ticket in self._lanes[self._lane].in_order():
             if ticket.wakeup is None:  # its task has been woken, and has not run yet
                 continue
@@ -231,7 +266,7 @@ class StartQueue:
         A ticket that is tried in vain keeps its place, so a wrong size costs only time.
         """
         tries = self._started
-        if not self._is_spent:
+        if not (self._is_spent and self._started):
             # Doubling alone would take many passes, which matters if they are long.
             tries = max(2 * self._started, int(self._others / _PER_WAKEUP))
         self._tries[self._lane] = max(1, tries)

@@ -22,7 +22,6 @@ from orbit_net._rpc.burst import BUDGET
 from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.deadline import Steps, inherited_deadline
 from orbit_net._rpc.overload.pacer import current_pacer
-from orbit_net._rpc.overload.start_queue import Lane
 from orbit_net._rpc.overload.work import Work
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
@@ -38,8 +37,6 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.server")
 
-_CALLS: Final = Lane.CALLS  # hot path: on Python 3.11, looking a member up on its enum is slow
-
 current: Final[ContextVar[Call]] = ContextVar("orbit_net_call")
 
 
@@ -53,6 +50,7 @@ class HandlerRunner:
         task: The asyncio or trio task, while the handler runs.
         inner_task: The ID of the task in which the interceptors have called the handler.
         cleanup_timeout: If set, the handler is cancelled once with this timeout, whatever the server's settings.
+        is_unary: Set by an adapter that serves a unary method as a stream.
     """
 
     # Class-level defaults: a constructor would add a function call to every RPC.
@@ -60,22 +58,19 @@ class HandlerRunner:
     scope: anyio.CancelScope | None = None
     task: Any = None
     cleanup_timeout: float | None = None
-    handled = False
+    handled = is_unary = False
     inner_task = 0
     _steps: Steps | None = None
     _work: Work | None = None
     _ticket: Ticket | None = None
     _cancellation: Cancellation | None = None
 
-    @property
-    def is_sheddable(self) -> bool:
-        """Whether the running call is unary, and not of an essential service."""
-        return self._work is not None and self._work.lane is not None
+    def is_sheddable(self, call: Call) -> bool:
+        """Return whether the running call is unary, and not of an essential service."""
+        return self._work is not None and self._is_unary(call)
 
-    def treat_as_unary(self) -> None:
-        """Pace the running call like a unary one. For an adapter that serves such a method as a stream."""
-        if self._work is not None:
-            self._work.lane = _CALLS
+    def _is_unary(self, call: Call) -> bool:
+        return self.is_unary or not (call._client_streaming or call._server_streaming)
 
     async def wait(self, call: Call, pacer: Pacer) -> bool:
         """Wait until the handler may start. Return False if the call has ended instead."""
@@ -90,11 +85,7 @@ class HandlerRunner:
         pacer, work = current_pacer(), self._work
         is_shed = False
         if work is not None and not pacer.is_open():
-            lane, work.lane = work.lane, None  # the steps of this wait must not queue a second time
-            try:
-                self._ticket = await _wait_for_pacer(call, pacer)
-            finally:
-                work.lane = lane
+            self._ticket = await _wait_for_pacer(call, pacer)
             is_shed = self._ticket is None
         if _has_expired(call):
             raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
@@ -115,11 +106,8 @@ class HandlerRunner:
         if call._head.is_essential:
             self._steps = Steps(run_call(call), writer.cork, writer.uncork, step)
         else:
-            lane = None if call._client_streaming or call._server_streaming else _CALLS
-            self._steps = self._work = Work(
-                run_call(call), pacer, call._head.path, lane, writer, writer.cork, writer.uncork, step
-            )
-            if pacer.running_limits and call._deadline is not None and not self._work.admit(_timeout_of(call)):
+            self._steps = self._work = Work(run_call(call), pacer, call._head.path, writer.cork, writer.uncork, step)
+            if pacer.running_limits and call._deadline is not None and not self._work.admit(_timeout_of(call), writer):
                 _shed(call)
         return self._steps
 
@@ -130,8 +118,6 @@ class HandlerRunner:
         if scope is None or self._cancellation is not None:
             return
         once = hasattr(self.task, "uncancel") and (settings.cancellation == "once" or self.cleanup_timeout is not None)
-        if once and self._work is not None:
-            self._work.abandon()
         # An adapter may have replaced the scope with a cancellation of its own.
         if once and self._steps is not None and outer is not None and isinstance(scope, anyio.CancelScope):
             seconds = settings.cleanup_timeout if self.cleanup_timeout is None else self.cleanup_timeout
@@ -148,11 +134,11 @@ class HandlerRunner:
             self._cancellation.end()
             self._cancellation = None
         call.close()
-        if work is None or call._deadline is None or work.lane is None:
+        if work is None or call._deadline is None or (self._ticket is None and work.limit is None and not work.lag):
             return
-        if call._shed_as is not None:
+        if call._shed_as is not None or not self._is_unary(call):
             work.release()
-        elif self._ticket is not None or work.lag or work.limit is not None:
+        else:
             timeout = _timeout_of(call)
             work.finish(self._ticket, call._deadline - timeout, timeout, is_cancelled=not call._sent)
 

@@ -98,7 +98,8 @@ class HandlerThread:
         assert self._open is not None
         if self.deadline is not None:
             timeout = self.deadline.time_remaining()
-            if self._open[0]._runner.is_sheddable:  # noqa: SLF001
+            call, _ = self._open
+            if call._runner.is_sheddable(call):  # noqa: SLF001
                 self._ticket = ThreadTicket(self._method, timeout)
             function = partial(self._run_in_time, function, time.monotonic() + timeout)
         self._job = function

@@ -128,8 +128,7 @@ class Servicers(BaseServicers):
             if handler is None:
                 await context._send_status(Status.UNIMPLEMENTED, NOT_FOUND)
                 return
-        if not (handler.request_streaming or handler.response_streaming):
-            call._runner.treat_as_unary()
+        call._runner.is_unary = not (handler.request_streaming or handler.response_streaming)
         behavior = behavior_of(handler)
         if not _is_async(behavior):
             await self._run_in_thread(call, handler)

@@ -126,10 +126,7 @@ class TestInVirtualTime:
         return "trio", {"clock": trio.testing.MockClock(autojump_threshold=0)}
 
     @pytest.fixture(autouse=True)
-    def deterministic(self, monkeypatch):
-        """Trio runs what is ready in an order of chance, unless it is asked not to."""
-        monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
-        monkeypatch.setattr("trio._core._run._r", Random(SEED))
+    def deterministic(self, monkeypatch, seeded_trio):
         monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", anyio.current_time)
 
     async def run(self, services, config, calls, random, *, rate):

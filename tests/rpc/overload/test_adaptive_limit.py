@@ -27,7 +27,7 @@ def limit_calls(times, duration, slots, timeout):
             limit.leave(call)
             limit.observe(ended, latency, concurrency, timeout, is_cancelled=latency == timeout)
         latency = inf
-        if concurrency := limit.enter(number, None, now, timeout):
+        if concurrency := limit.enter(number, None, now):
             latency = 0.001
             if seconds := duration(now):  # not a cache hit
                 latency = min(max(0, free[0] - now) + seconds, timeout)
@@ -139,3 +139,19 @@ def test_pool_of_slow_calls_without_a_deadline_is_limited_too(seed):
     served = [latency for at, latency in results if at > 40 and latency < inf]
     assert len(served) > 0.9 * 20 * 50
     assert max(served) < 8
+
+
+@seeds
+@pytest.mark.parametrize("later", [0.1, 0.2, 0.3, 0.45])
+def test_unlimited_backend_that_settles_below_the_timeout_is_soon_served_in_full(seed, later):
+    def duration(now):
+        return 0.02 if now < 2 else min(0.6, (now - 1.9) / 2) if now < 5 else later
+
+    assert max(rejections(limit_calls(arrivals(Random(seed), 100, 20), duration, 1_000, 0.5)), default=0) < 15
+
+
+@seeds
+def test_bursts_to_an_unlimited_backend_get_no_limit(seed):
+    random = Random(seed)
+    times = [burst * 1.5 + call / 10_000 for burst in range(20) for call in range(200)]
+    assert rejections(limit_calls(times, lambda _: random.uniform(0.3, 1.2), 1_000, 1)) == []
