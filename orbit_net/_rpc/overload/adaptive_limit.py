@@ -47,8 +47,6 @@ class AdaptiveLimit(RunningLimit):
         active: The number of running calls, also of those that hang and no longer count against the limit.
     """
 
-    _CALM = 2.0  # just above capacity, the queue needs more than a timeout to grow back to the limit
-
     def __init__(self) -> None:
         super().__init__()
         self.active = 0

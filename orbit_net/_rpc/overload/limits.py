@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections import Counter
 from math import frexp, inf
 from sys import float_info
-from typing import ClassVar, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 _NEARLY_ALL: Final = 0.75
 """The share of its timeout that a call must have waited to blame the queue, or have lasted to count as timed out."""
@@ -39,6 +39,8 @@ _STANDING: Final = 0.25
 """Timeouts for which misses must go on. Those that one pause or one oversized burst causes come all together."""
 _MEMORY: Final = 2.0
 """Timeouts after which a miss is forgotten, and a running call is taken to hang and no longer counts."""
+_CALM: Final = 1.0
+"""Timeouts after which a limit that is not needed ends. It would refuse part of the next healthy burst."""
 _CUT: Final = 0.5
 """The share of a wait that was too long, which is then permitted."""
 _RELAX: Final = 0.05
@@ -166,9 +168,6 @@ class RunningLimit:
         limit: The present limit.
     """
 
-    _CALM: ClassVar[float] = 1.0
-    """Timeouts after which a limit that is not needed ends. It would refuse part of the next healthy burst."""
-
     def __init__(self) -> None:
         self.limit = inf
         self._timeout = inf
@@ -185,7 +184,7 @@ class RunningLimit:
         """Count a starting ``call`` of the connection ``source`` until :meth:`release`, or return False to shed it."""
         if self.limit < inf:
             self._release_hanging(now - _MEMORY * self._timeout)
-            if now - self._needed_at > self._CALM * self._timeout:
+            if now - self._needed_at > _CALM * self._timeout:
                 self._lift()
         if len(self._running) >= self.limit and not self._is_within_share(source):
             self._needed_at = self._refused_at = now

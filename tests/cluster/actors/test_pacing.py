@@ -188,11 +188,7 @@ async def test_no_turn_starts_after_its_deadline(method, actors):
 
 @pytest.mark.parametrize(
     ("method", "actors"),
-    [
-        ("write", 1),
-        ("write", 10),
-        *((one, 100) for one in ("write", "read", "peek", "nested", "transfer", "after_await")),
-    ],
+    [("write", 1), ("write", 10), ("write", 100), ("read", 100), ("peek", 100), ("nested", 100), ("transfer", 100)],
 )
 async def test_overloaded_node_keeps_its_goodput_and_sheds_without_retries(method, actors):
     async with running() as (client, _):

@@ -345,3 +345,19 @@ async def test_goodput_holds_if_calls_spend_their_timeout_waiting_for_a_stream_o
     async with callers(1, *limits, streams=100) as [call]:
         statuses = await offer(partial(call, works.get(kind, wait_for_pool), timeout=1), 2 / cost, 8, warm_up=4)
     assert statuses[Status.OK] > 0.8 * 4 / cost
+
+
+async def test_goodput_holds_if_clients_cancel_before_the_deadline_that_the_server_knows():
+    """A client's timer has also run while its request was on the network."""
+    served = []
+
+    async def distant():
+        with anyio.move_on_after(0.85):
+            await call(before_await, timeout=1)
+            served.append(anyio.current_time())
+
+    async with callers(1) as [call]:
+        began = anyio.current_time()
+        await offer(distant, 3 / COST, 10)
+    assert sum(at > began + 4 for at in served) > 0.95 * 6 / COST
+    assert current_pacer().shed > 500
