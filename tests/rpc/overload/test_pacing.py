@@ -158,15 +158,15 @@ async def test_cooperative_computation_delays_no_other_call_however_often_it_has
 
 
 @pytest.mark.parametrize(("each", "calls"), [(0.0002, 400), (0.01, 60)])
-async def test_queue_drains_quickly_beside_long_passes_of_the_host(each, calls):
+async def test_queue_drains_quickly_beside_long_passes_of_the_host(each, calls, anyio_backend):
     async with callers(1) as [call], anyio.create_task_group() as tasks:
         await call(nothing)
         tasks.start_soon(cooperative, 1_000, 0.05)
         alone = await seconds_of(partial(call, nothing))
-        run = partial(burst, partial(call, partial(before_await, each)), calls)
-        seconds = min([await seconds_of(run) for _ in range(3)])  # trio orders each pass at random
+        seconds = await seconds_of(partial(burst, partial(call, partial(before_await, each)), calls))
         tasks.cancel_scope.cancel()
-    assert seconds < 1.6 * calls * each + 2.5 * alone
+    slack = 1.9 if anyio_backend == "asyncio" else 2.5  # trio orders each pass at random
+    assert seconds < slack * (alone + calls * each)
 
 
 async def test_no_pass_is_long_while_a_burst_runs():
@@ -313,7 +313,7 @@ async def test_closed_loop_whose_queue_never_empties_is_served_in_full_after_an_
     assert ended - 5 < max(failed_at) < ended + 15
 
 
-@pytest.mark.parametrize("work", [before_await, after_await])
+@pytest.mark.parametrize("work", [before_await, after_await, cooperative])
 async def test_burst_that_fits_succeeds_soon_after_an_overload(work):
     async with callers(1) as [call]:
         await offer(partial(call, work, timeout=1), 3 / COST, 5)
