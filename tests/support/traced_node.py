@@ -108,8 +108,8 @@ class LateDirectory(EtcdNodeResolver):
         self.former = {}
 
     def cached_owner(self, reference):
-        """Return the former owner, once."""
-        return self.former.pop(reference, None) or super().cached_owner(reference)
+        """Return the former owner, if one is set."""
+        return self.former.get(reference) or super().cached_owner(reference)
 
 
 class Teller(Service):
@@ -140,6 +140,7 @@ class Teller(Service):
         self._directory.former[account(source)] = NodeId(target)
         reference = account(source)
         assert await self._actors.ref(reference.addressable_type, reference.key).invoke("balance") >= amount
+        del self._directory.former[reference]
         async with self._bank.coordinator.transaction() as transaction:
             await transaction.add_operation(account(source), "add", -amount)
             await transaction.add_operation(account(target), "add", amount)
