@@ -92,7 +92,9 @@ async def test_no_call_is_refused_before_one_has_missed_its_deadline_and_service
     async with serving(workload) as harness:
         results = await harness.run(replace(workload, streams=[stream], pauses=[]))
         refused = [one.ended for one in results if one.status in REFUSED]
-        missed = [one.due + stream.timeout for one in failures(results) if one.status not in REFUSED]
+        # An actor's call that has expired in a queue may itself fail with Overloaded.
+        late = [one for one in failures(results) if one.status not in REFUSED or one.ended >= one.due + stream.timeout]
+        missed = [one.due + stream.timeout for one in late]
         assert missed
         assert min(missed) <= min(refused, default=inf)
         await anyio.sleep(20 * stream.timeout * (stream.place in ("actor", "nested")))  # started turns run on

@@ -46,7 +46,7 @@ BUGS = {
         "_renew",
         "incarnation.prolong(self._safe(asked))",
         "incarnation.prolong(self._safe(anyio.current_time()))",
-        seed=38,
+        seed=18,
     ),
     "a lease is renewed only once": Bug(Incarnation, "prolong", "self.until = until", "pass", seed=2),
     "a lost lease is forgotten": Bug(Membership, "_end", "self._old.add(self.incarnation.lease)", "pass"),
