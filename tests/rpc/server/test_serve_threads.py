@@ -167,6 +167,8 @@ async def test_rolling_restart_abandons_a_thread_whose_cleanup_blocks(monkeypatc
         signal.raise_signal(signal.SIGHUP)
         await until(lambda: len(made) == 4)
         assert f"(thread {made[0]}) did not stop" in caplog.text
+        # Without a grace period, the second old worker would abort a call that it has accepted.
+        await until(lambda: made[1] not in {thread.native_id for thread in server_threads()})
         assert await all_of(target, without=set(made[:2])) == set(made[2:])
     unblock.set()
     await until(lambda: not server_threads())
