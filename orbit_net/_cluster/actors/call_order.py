@@ -133,7 +133,7 @@ class Line:
 
     # Class-level defaults: most lines last for one invocation, and change none of these.
     route: Route | None = None
-    """Where the sent invocations went."""
+    """The route of the sent invocations."""
     host: NodeId | None = None
     """The node that produced the last result."""
     attempts = 0
@@ -141,7 +141,7 @@ class Line:
     min_attempts = 0
     """The lowest count that no forwarding node is still rejecting."""
     shortcut_at = inf
-    """When to pause for a shorter route."""
+    """The time at which to pause for a shorter route."""
     is_interrupted = False
     """Whether the route has failed, so that no further invocation may follow the sent ones."""
     sent = 0
@@ -278,7 +278,7 @@ class Place:
     pending: AwaitedInvocation | None = None
     """The current attempt, once it is sent."""
     route: Route = (None, None)
-    """Where that attempt went."""
+    """The route of that attempt."""
     send: Callable[[Route], None] | None = None
     """Sends the invocation. It is None unless the invocation is waiting and ready to be sent."""
     error: OrbitError | None = None
