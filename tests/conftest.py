@@ -6,6 +6,7 @@ a failure. The library's jitter is seeded too; ``TEST_ORBIT_NET_SEED`` changes t
 
 import gc
 import sys
+from math import frexp
 from random import Random
 
 import pytest
@@ -103,8 +104,13 @@ def site(tmp_path_factory):
 
 
 @pytest.fixture
-def seeded_trio(monkeypatch):
-    """Seed the order in which trio runs the tasks that are ready, for a test whose figures depend on it."""
+def repeatable(monkeypatch):
+    """Make the figures of a test in virtual time the same in each run.
+
+    They depend on the order in which trio runs ready tasks. They also depend on the time at which the clock starts,
+    because its rounding decides which of two timers is first. That is a power of two, and fixed for 12 days of uptime.
+    """
+    monkeypatch.setattr("orbit_net.testing.clock._round_instant", lambda now: 2.0 ** max(20, frexp(now)[1]))
     monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
     monkeypatch.setattr("trio._core._run._r", Random(SEED))
 

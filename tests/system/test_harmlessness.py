@@ -16,7 +16,7 @@ from orbit_net.status import Status
 from support.seeding import SEED
 from support.workloads import REFUSED, SECONDS, THREADS, Script, Stream, draw, serving
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("seeded_trio", "virtual_time")]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("repeatable", "virtual_time")]
 
 WORKLOADS = int(os.environ.get("TEST_ORBIT_NET_WORKLOADS", "12"))
 SLACK = 2.5

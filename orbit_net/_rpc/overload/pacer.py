@@ -52,9 +52,10 @@ class Pacer(StartQueue):
         shed: The number of calls that were refused, or that expired in a queue.
         spent: The seconds of all timed steps in this pass.
         deferred: The part of ``spent`` in which calls have computed after an await, each for the first time.
-        last_pass: The seconds of the previous pass, if the loop was busy then.
+        ready_since: The earliest stopwatch time from which the running task can have been ready, or infinity unless the
+            loop is busy. That is two passes ago: one pass notices a timer or a socket, and the next runs the task.
         is_counting: Whether the callback for the next pass is scheduled.
-        running_limits: The limits of the calls that have queued after their start.
+        running_limits: By method and kind, the limits of the calls that have queued after their start.
         thread_limits: The limits of the calls that wait for a handler thread.
     """
 
@@ -62,11 +63,12 @@ class Pacer(StartQueue):
         super().__init__()
         self.backend = backend
         self.shed = 0
-        self.spent = self.deferred = self.last_pass = 0.0
+        self.spent = self.deferred = 0.0
+        self.ready_since = inf
         self.is_counting = False
-        self.running_limits: BoundedDict[Kind, RunningLimit] = BoundedDict(MAX_KINDS)
+        self.running_limits: BoundedDict[str, dict[Kind, RunningLimit]] = BoundedDict(MAX_KINDS)
         self.thread_limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
-        self._pass_began = 0.0
+        self._pass_began = self._last_pass_began = 0.0
         self._woken = 0
         self._is_deferred = False
         self._shed_at = -inf
@@ -119,6 +121,7 @@ class Pacer(StartQueue):
         """Start the callback that runs in each pass."""
         self.is_counting = True
         self._pass_began = stopwatch.now() - self.spent
+        self._last_pass_began = self.ready_since = self._pass_began
         self._schedule()
 
     def _schedule(self) -> None:
@@ -130,8 +133,8 @@ class Pacer(StartQueue):
         seconds = now - self._pass_began
         self.end_pass(seconds, self.deferred)
         self.is_counting = bool(self.waiting) or self.spent > BUSY or self.allowance < BUDGET
-        self.last_pass = seconds if self.is_counting else 0.0
-        self._pass_began = now
+        self.ready_since = self._last_pass_began if self.is_counting else inf
+        self._last_pass_began, self._pass_began = self._pass_began, now
         self.spent = self.deferred = 0.0
         # trio runs a pass in either direction, so the tasks of the last round may be still to come. They get one pass.
         self._is_deferred = self._woken > 0 and not self._is_deferred

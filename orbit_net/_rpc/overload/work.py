@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.deadline import Steps
-from orbit_net._rpc.overload.limits import QUEUED, Outcome, RunningLimit, kind_of
+from orbit_net._rpc.overload.limits import QUEUED, Outcome, RunningLimit, kind_of, limit_for
 from orbit_net._rpc.overload.pacer import BUSY
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Work(Steps):
         limit: The limit that counts the call, if any.
     """
 
-    __slots__ = ("_has_computed", "_is_paced", "_name", "_pacer", "began", "blocked", "lag", "limit")
+    __slots__ = ("_ended", "_has_computed", "_is_paced", "_name", "_pacer", "began", "blocked", "lag", "limit")
 
     def __init__(
         self,
@@ -52,6 +52,7 @@ class Work(Steps):
         self._begin, self._end, self._run = begin, end, run
         self.began = inf
         self.blocked = self.lag = 0.0
+        self._ended = 0.0  # the end of the last step
         self._is_paced = True  # the next step has passed the pacer
         self._has_computed = False  # after an await
         self.limit: RunningLimit | None = None
@@ -84,16 +85,18 @@ class Work(Steps):
 
     def _charge(self, now: float) -> None:
         pacer = self._pacer
-        seconds, self.began = now - self.began, inf
+        began, self.began = self.began, inf
+        seconds = now - began
         if self._is_paced:
             self._is_paced = False
             pacer.allowance -= seconds
         elif seconds > _COMPUTING:
-            # A task that is ready waits for the rest of one pass, and for its place in the next.
-            self.lag += max(pacer.last_pass - seconds, pacer.spent)
+            # The loop does not say when a task became ready, so take the earliest time at which it can have.
+            self.lag += max(0.0, began - max(self._ended, pacer.ready_since))
             if not self._has_computed:
                 self._has_computed = True
                 pacer.deferred += seconds
+        self._ended = now
         pacer.spent += seconds
         if pacer.spent > BUSY and not pacer.is_counting:
             pacer.count_passes()
@@ -110,7 +113,8 @@ class Work(Steps):
     def admit(self, timeout: float, source: object) -> bool:
         """Return whether this call of the connection ``source`` may run. Needed only if the pacer has any limits."""
         pacer = self._pacer
-        limit = pacer.running_limits.get(kind_of(self._name, timeout))
+        limits = pacer.running_limits.get(self._name)
+        limit = None if limits is None else limit_for(limits, kind_of(self._name, timeout), timeout)
         if limit is None or limit.admit(self, source, pacer.backend.clock()):
             self.limit = limit
             return True
@@ -144,11 +148,19 @@ class Work(Steps):
             pacer.record(ticket, now, Outcome(elapsed, waited_to_start, timeout, is_cancelled))
         outcome = Outcome(elapsed, min(elapsed, self.lag + (nested or 0.0)), timeout, is_cancelled)
         kind = kind_of(self._name, timeout)
-        limit = pacer.running_limits.get(kind)
+        limits = pacer.running_limits.get(self._name, {})
+        limit = limits.get(kind)
+        if self.limit is not None and self.limit is not limit and self.limit.is_active:
+            # It ran under the limit of more patient calls. That learns from its wait, but not from its deadline.
+            self.limit.record(now, outcome._replace(timeout=self.limit.timeout))
+        for other in limits.values():
+            if other is not limit:
+                other.note_wait(now, outcome.waited)
         if limit is None:
             if outcome.waited < QUEUED * timeout:
                 return
-            limit = pacer.running_limits[kind] = RunningLimit()
+            limit = limits[kind] = RunningLimit()
+            pacer.running_limits[self._name] = limits
         is_unaffected = outcome.waited + waited_to_start < QUEUED * timeout and not outcome.is_near_miss
         if nested is not None and is_unaffected:
             limit.note_unqueued(now)

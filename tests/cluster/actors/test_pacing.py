@@ -20,7 +20,7 @@ from support.leased_cluster import leased
 from support.load import burst, compute, offer
 from support.seeding import SEED
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("seeded_trio")]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("repeatable")]
 
 COST = 0.05
 runs = []

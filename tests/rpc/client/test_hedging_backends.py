@@ -126,7 +126,7 @@ class TestInVirtualTime:
         return "trio", {"clock": trio.testing.MockClock(autojump_threshold=0)}
 
     @pytest.fixture(autouse=True)
-    def deterministic(self, monkeypatch, seeded_trio):
+    def deterministic(self, monkeypatch, repeatable):
         monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", anyio.current_time)
 
     async def run(self, services, config, calls, random, *, rate):

@@ -2,7 +2,9 @@
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from itertools import cycle
 from math import inf
+from random import Random
 
 import anyio
 import anyio.lowlevel
@@ -18,8 +20,9 @@ from orbit_net.status import Status
 from orbit_net.testing import MemoryConnector, VirtualClock
 from support.echo import Echo, EchoStub, RawCodec
 from support.load import burst, compute, offer, status_of
+from support.seeding import SEED
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("seeded_trio", "virtual_time")]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("repeatable", "virtual_time")]
 
 COST = 0.02
 
@@ -50,8 +53,8 @@ async def callers(connections, *interceptors, streams=10_000):
         Server([service], codec=RawCodec(), settings=settings, interceptors=interceptors) as server,
         AsyncExitStack() as stack,
     ):
-        connector = MemoryConnector(tasks, server.serve_stream)
-        channels = [Channel("server:1", codec=RawCodec(), connector=connector) for _ in range(connections)]
+        options = {"codec": RawCodec(), "connector": MemoryConnector(tasks, server.serve_stream)}
+        channels = [Channel("server:1", random=Random(SEED), **options) for _ in range(connections)]
         yield [partial(call, await stack.enter_async_context(channel)) for channel in channels]
 
 
@@ -80,11 +83,6 @@ async def repeat(call, *arguments, **options):
         await status_of(partial(call, *arguments, **options))
 
 
-def has_long_passes(kind, backend):
-    """trio may start a call after the computation of a pass. The loop is then idle, and many more calls start."""
-    return kind == "after an await" and backend == "trio"
-
-
 async def seconds_of(call):
     began = anyio.current_time()
     await call()
@@ -105,7 +103,7 @@ async def test_batch_client_without_deadlines_does_not_starve_another_connection
 
 
 @pytest.mark.parametrize("kind", ["before an await", "after an await", "pool"])
-async def test_flooding_connection_is_shed_and_a_modest_one_is_not(kind, anyio_backend):
+async def test_flooding_connection_is_shed_and_a_modest_one_is_not(kind):
     pool = anyio.Semaphore(2)
 
     async def wait_for_pool():
@@ -120,10 +118,7 @@ async def test_flooding_connection_is_shed_and_a_modest_one_is_not(kind, anyio_b
         tasks.start_soon(offer, partial(flood, work, timeout=1), 3 / COST, 10)
         await anyio.sleep(5)
         statuses = await offer(partial(modest, work, timeout=1), 3, 4)
-    if has_long_passes(kind, anyio_backend):
-        assert statuses[Status.OK] > statuses.total() / 2  # the flood gets a third
-    else:
-        assert set(statuses) == {Status.OK}
+    assert set(statuses) == {Status.OK}
     assert current_pacer().shed > 500
 
 
@@ -340,8 +335,8 @@ async def test_goodput_holds_if_handlers_wait_for_most_of_their_timeout_after_co
     assert statuses[Status.OK] > 0.85 * 10 / COST
 
 
-@pytest.mark.parametrize("kind", ["before an await", "after an await", "pool"])
-async def test_goodput_holds_if_calls_spend_their_timeout_waiting_for_a_stream_of_their_connection(kind, anyio_backend):
+@pytest.mark.parametrize("kind", ["loop", "pool"])
+async def test_goodput_holds_if_calls_spend_their_timeout_waiting_for_a_stream_of_their_connection(kind):
     """With 100 streams the server's queue is half a second long, and the rest of the backlog is in the client."""
     pool, cost = anyio.Semaphore(4), 0.005
 
@@ -349,12 +344,29 @@ async def test_goodput_holds_if_calls_spend_their_timeout_waiting_for_a_stream_o
         async with pool:
             await anyio.sleep(4 * cost)
 
-    works = {"before an await": partial(before_await, cost), "after an await": partial(after_await, cost)}
+    work = wait_for_pool if kind == "pool" else partial(before_await, cost)
     limits = [ConcurrencyLimit()] if kind == "pool" else []
     async with callers(1, *limits, streams=100) as [call]:
-        statuses = await offer(partial(call, works.get(kind, wait_for_pool), timeout=1), 2 / cost, 8, warm_up=4)
-    share = 0.35 if has_long_passes(kind, anyio_backend) else 0.8
-    assert statuses[Status.OK] > share * 4 / cost
+        statuses = await offer(partial(call, work, timeout=1), 2 / cost, 8, warm_up=4)
+    assert statuses[Status.OK] > 0.8 * 4 / cost
+
+
+@pytest.mark.parametrize(("connections", "cost", "goodput"), [(4, 0.005, 0.7), (1, 0.02, 0.7), (1, 0.005, 0.55)])
+async def test_goodput_holds_if_handlers_compute_after_a_longer_await(connections, cost, goodput):
+    """The loop is idle during the await, so the calls start in groups, and queue for the loop instead.
+
+    The last case is the hardest: most of the backlog is in the client, so that the timeouts which arrive vary widely.
+    """
+
+    async def work():
+        compute(0.0003)
+        await anyio.sleep(0.05)
+        compute(cost)
+
+    async with callers(connections, streams=100) as calls:
+        turns = cycle(calls)
+        statuses = await offer(lambda: next(turns)(work, timeout=1), 2 / cost, 8, warm_up=4)
+    assert statuses[Status.OK] > goodput * 4 / cost
 
 
 async def test_goodput_holds_if_clients_cancel_before_the_deadline_that_the_server_knows():

@@ -26,7 +26,7 @@ from support.memory import in_memory
 from support.workloads import THREADS, VirtualThreads
 
 pytestmark = pytest.mark.anyio
-virtual = pytest.mark.usefixtures("seeded_trio", "virtual_time")
+virtual = pytest.mark.usefixtures("repeatable", "virtual_time")
 
 PROTOS = Path(__file__).parents[3] / "protos"
 RETRY = [RetryInfo(retry_delay=timedelta(seconds=1))]

@@ -24,7 +24,7 @@ from support.settle import assert_no_leaks, until
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
-virtual = pytest.mark.usefixtures("seeded_trio", "virtual_time")
+virtual = pytest.mark.usefixtures("repeatable", "virtual_time")
 
 COST = 0.04
 CAPACITY = 1 / COST
