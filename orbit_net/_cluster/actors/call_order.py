@@ -59,17 +59,31 @@ has shown that the actor is elsewhere, the line holds new invocations until the 
 empties the trails behind it, and costs about one round trip, because the held invocations would have been queued behind
 those anyway. If the responses stop, the line sends along the old route after all, and tries again later.
 
+When a host fails
+-----------------
+
+The rule is for planned moves. A frozen or partitioned host never answers, and its invocations stay open for seconds
+after the actor has a new host. So evidence of a failure makes them *overdue*: later ones neither follow nor await them.
+
+- A node sees a peer stop that was not draining, as when its lease ends. It releases its lines and drops its trails to
+  that peer. If it has to reject an invocation that was queued for the peer, ``UNDRAINED`` releases the sender's line.
+- A client sees a timeout on the link to a gateway, and then no response on that link for a moment.
+
+A killed host refuses connections until its lease ends, and meanwhile the oldest invocation's backoff grows longest. So
+an invocation that is ready to be sent ends the backoffs before it within ``_BACKOFF_HOLD`` seconds.
+
 What is not ordered
 -------------------
 
+- Invocations that are overdue on a failed host. If they are repeated, they follow those that ran meanwhile.
 - Invocations that are meant to overtake a mailbox have no line: re-entrant methods, the calls within a transaction, and
   the runtime's own. An earlier invocation may be waiting for them, so holding them could deadlock.
 - An invocation that the actor's node rejects for overload leaves its line. Later ones may have been accepted already,
   and its backoff must not hold up methods that do have capacity.
 - A turn that has run and is repeated, after a transaction conflict or a stale save, follows those that ran meanwhile.
 - The wait of rule 3 is limited, since an unanswered invocation may be a long poll of a method that the caller does not
-  know to be re-entrant, or may be on a node that no longer responds. The limit only has to cover the way to the new
-  host's mailbox, not the time in it.
+  know to be re-entrant, or may be on a node whose failure the caller cannot see. The limit only has to cover the way to
+  the new host's mailbox, not the time in it.
 """
 
 from __future__ import annotations
@@ -106,10 +120,13 @@ _DETOUR: Final = 2.0
 _PROGRESS: Final = 0.1
 """Seconds without any response after which a line stops pausing for a shorter route: the most that a long poll costs
 later invocations. An actor that answers more slowly gains little from one hop less."""
+_BACKOFF_HOLD: Final = 0.2
+"""Seconds for which the backoff of an invocation may hold up a later one. Each retry resends the whole line, so with 0
+the cost of an outage would be quadratic in the number of invocations."""
 _REJECTING: Final = 1.0
 """Seconds for which a trail repeats a rejection. It must cover a round trip to the sender."""
 _ROUNDS: Final = 32
-"""The count of attempts that rejections raise starts again here, so that it leaves half of ``MAX_DELIVERIES`` for
+"""The count of attempts that retries raise starts again here, so that it leaves half of ``MAX_DELIVERIES`` for
 forwarding. The trails of the first counts have expired by then."""
 
 _number_of: Final = attrgetter("number")
@@ -147,7 +164,7 @@ class Line:
     sent = 0
     """The unanswered invocations on the route."""
     overdue = 0
-    """Those on earlier routes. The line has waited for them once, and does not again."""
+    """Those on earlier routes. The line has waited for them once, or their host has failed."""
     epoch = 0
     """The number of times that invocations have become overdue."""
     numbered = 0
@@ -208,13 +225,19 @@ class Line:
         self._rejection_timer = None
         self.note_departure()
 
+    def release(self) -> None:
+        """Make the sent invocations overdue, so that later ones neither follow them nor wait for them."""
+        if self.sent:
+            self.overdue += self.sent
+            self.sent = 0
+            self.epoch += 1
+            self.host = None
+            self.note_departure()
+
     def send_ready(self, route: Route) -> None:
         """Send the waiting invocations in order, up to the first that is backing off."""
         if self.route_to_follow is None:
-            if self.sent:
-                self.overdue += self.sent
-                self.sent = 0
-                self.epoch += 1
+            self.release()
             self.is_interrupted = False
             self.shortcut_at = self._interrupted_at = inf
             self._sent_before_pause = 0
@@ -236,8 +259,11 @@ class Line:
             place.wake()
 
     @contextmanager
-    def backoff(self, until: float) -> Iterator[None]:
-        """Cancel the block at ``until``, or earlier if :meth:`end_backoffs_by` requires it."""
+    def backoff(self, now: float, seconds: float) -> Iterator[None]:
+        """Cancel the block after ``seconds``, or earlier if a later invocation is ready to be sent."""
+        if self.waiting and self.waiting[-1].send is not None:
+            seconds = min(seconds, _BACKOFF_HOLD)
+        until = now + seconds
         backoffs = self._backoffs = self._backoffs or set()
         self._backoffs_until = max(self._backoffs_until, until)
         with anyio.CancelScope(deadline=until) as scope:
@@ -247,8 +273,9 @@ class Line:
             finally:
                 backoffs.discard(scope)
 
-    def end_backoffs_by(self, deadline: float) -> None:
-        """Shorten the current backoffs, so that they do not use up the timeout of a later invocation."""
+    def shorten_backoffs(self, now: float, limit: float) -> None:
+        """End the current backoffs soon, and within ``limit`` seconds, because an invocation is ready to be sent."""
+        deadline = now + min(limit, _BACKOFF_HOLD)
         if deadline < self._backoffs_until:
             self._backoffs_until = deadline
             for scope in self._backoffs or ():
@@ -293,7 +320,7 @@ class Place:
     def mark_sent(self, line: Line, route: Route) -> None:
         """Count the invocation as sent. Call this first: sending may fail it immediately."""
         if not line.sent:
-            line.attempts = max(self.attempts, line.min_attempts)
+            line.attempts = max(self.attempts % _ROUNDS, line.min_attempts)
         self.sent_in = line.epoch
         self.route = line.route = route
         line.sent += 1
@@ -338,7 +365,7 @@ class Place:
     def backoff(self, seconds: float) -> Iterator[None]:
         """Keep the place during a block that is cancelled after at most ``seconds``."""
         self.line_up()
-        with (self.line or Line()).backoff(anyio.current_time() + seconds):
+        with (self.line or Line()).backoff(anyio.current_time(), seconds):
             yield
 
     def leave(self) -> None:
@@ -439,6 +466,12 @@ class Trails(dict[TrailKey, Trail]):
         elif trail.rejection is None:
             trail.rejection = rejection
             self._timers.add(self._timers.now() + _REJECTING, trail)
+
+    def discard_to(self, node: NodeId) -> None:
+        """Remove the trails that lead to a failed node, so that the following invocations are routed afresh."""
+        for trail in list(self.values()):
+            if trail.unanswered and trail.next_hop == node:
+                self.discard(trail)
 
     def discard(self, trail: Trail) -> None:
         """Remove a trail, unless another has replaced it."""

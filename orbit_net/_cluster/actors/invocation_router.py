@@ -231,6 +231,10 @@ class InvocationRouter:
         else:
             self._give(owner, None, invocation, reply_to, attempts)
 
+    def discard_trails(self, node: NodeId) -> None:
+        """Let later invocations overtake those that were forwarded to a failed node."""
+        self._trails.discard_to(node)
+
     def _key_of(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> TrailKey:
         sender = reply_to.source if isinstance(reply_to, Received) else self._node_id
         return TrailKey(invocation.reference, sender, attempts, invocation.declined)

@@ -31,6 +31,7 @@ from orbit_net._cluster.actors.reply_to import (
     SHED,
     STALE,
     TIMED_OUT,
+    UNDRAINED,
 )
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 from orbit_net._rpc.deadline import inherited_deadline
@@ -77,8 +78,8 @@ _DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
 _OF_THE_RUNTIME: Final = frozenset({RELEASE, REMIND, REPAIR})
 
 _LAST_RESPONSES: Final = 1.0
-"""Seconds for which invocations wait for the responses to earlier ones from a node that is gone. Only those that are
-already on the network can still arrive, and a longer wait would delay the failover."""
+"""Seconds for which invocations wait for the responses to earlier ones from a node that has drained and stopped. Only
+those that are already on the network can still arrive."""
 
 
 class Invoker:
@@ -130,6 +131,13 @@ class Invoker:
         """Fail the invocations that wait for a local actor. Does not wait."""
         for pending in list(self._local_pending):
             pending.undelivered(ConnectionLost("the node has stopped"))
+
+    def release_lines(self, node: NodeId) -> None:
+        """Let later invocations overtake those that were sent to a failed node."""
+        for line in self._lines.values():
+            link = None if line.route is None else line.route[1]
+            if link is not None and link.peer == node:
+                line.release()
 
     async def invoke(
         self, invocation: Invocation, *, timeout: float | None, idempotent: bool, via: Sequence[NodeId]
@@ -319,9 +327,11 @@ class Invoker:
                 reason = f"the result of {len(value.value)} bytes exceeds max_message ({limit})"
                 pending.content = InvocationFailure(reason, PLATFORM)
         elif pending.error is not None:
-            self._note_error(place.route)
+            self._note_error(place.route, pending.error)
         elif place.route[1] is not None and is_interruption(value):
             line.note_rejection(pending.message.attempts, self._links.timers)
+            if isinstance(value, Failure) and value.description.endswith(UNDRAINED):
+                line.release()
         return pending
 
     async def _send_in_order(
@@ -336,8 +346,9 @@ class Invoker:
         line, clock = place.line, self._links.timers.now
         assert line is not None
         place.line_up()
-        if not place.attempts:
-            line.end_backoffs_by((clock() + until) / 2)
+        if line.waiting[0] is not place:
+            now = clock()
+            line.shorten_backoffs(now, inf if place.attempts else (until - now) / 2)
         while place.pending is None and (now := clock()) < until:
             if place.error is not None:
                 raise place.error
@@ -458,7 +469,7 @@ class Invoker:
             self.directory.disowned(reference, owner, found=host)
         return True
 
-    def _note_error(self, route: Route) -> None:
+    def _note_error(self, route: Route, error: OrbitError) -> None:
         """Record that an attempt got no response. A node leaves that to its directory."""
 
     async def _in_time(self, until: float, ask: Callable[[Any], Awaitable[Any]], about: object) -> Any:

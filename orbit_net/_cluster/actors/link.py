@@ -24,7 +24,7 @@ from orbit_net._cluster.actors.pending_invocation import (
     RelayedInvocation,
     oversize,
 )
-from orbit_net._cluster.actors.reply_to import LINK_FULL
+from orbit_net._cluster.actors.reply_to import LINK_FULL, UNDRAINED
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.actors.wire_message import WireMessage, writer_for
 from orbit_net._rpc.client.interceptors import contained
@@ -375,8 +375,11 @@ class Link(Openable):
         Invocations that were not sent yet fail immediately. For those already sent, the stream stays open until their
         responses arrive, for at most ``LinkSettings.connect_timeout``.
         """
+        self._retire(ConnectionLost(f"{self._name} has stopped"))
+
+    def _retire(self, reason: OrbitError) -> None:
         # The directory's notification can overtake the peer's last responses.
-        self._take_no_more(ConnectionLost(f"{self._name} has stopped"))
+        self._take_no_more(reason)
         if self._in_flight and self._open and self._scope is not None:
             self._scope.deadline = anyio.current_time() + self.settings.connect_timeout
         else:
@@ -691,6 +694,10 @@ class NodeLink(Link):
         if trail is not None:
             pending.on_end = trail.note_response
         self._forward(pending, lease)
+
+    def retire_failed(self) -> None:
+        """Close the link like :meth:`retire`, and report in the errors that the peer has failed."""
+        self._retire(ConnectionLost(f"{self._name}{UNDRAINED}"))
 
     def _fail_unsent(self, reason: OrbitError) -> None:
         super()._fail_unsent(reason)

@@ -91,12 +91,16 @@ class LinkPool:
             link.retire()
         return new
 
-    def retire(self, node_id: NodeId) -> None:
+    def retire(self, node_id: NodeId, *, has_failed: bool = False) -> None:
         """Retire the link to a node that has stopped. Its unanswered requests are retried elsewhere where that
         is safe.
         """
         link = self._links.pop(node_id, None)
-        if link is not None:
+        if link is None:
+            return
+        if has_failed:
+            link.retire_failed()
+        else:
             link.retire()
 
     def close(self) -> None:

@@ -146,6 +146,7 @@ class ActorNode(Openable):
             tls=tls, interceptors=interceptors, connector=connector, settings=self.settings.channel_settings()
         )
         self._links = LinkPool(node_id, lookup, self.settings, channels, self._random, security)
+        self._draining_peers: set[NodeId] = set()
         self._tasks = TaskOwner("a node")
         inquiry = Inquiry(lookup, channels, self._tasks, self.settings.connect_timeout)
         self._departures = Departures(lookup, inquiry, self.settings.backoff, self._random, self._tasks)
@@ -369,7 +370,15 @@ class ActorNode(Openable):
                 self.actors.deactivate_all()
             return
         if status is NodeStatus.STOPPED:
-            self._links.retire(node_id)
+            has_failed = node_id not in self._draining_peers
+            if has_failed:
+                self._router.discard_trails(node_id)
+                self._invoker.release_lines(node_id)
+            self._links.retire(node_id, has_failed=has_failed)
+        if status is NodeStatus.DRAINING:
+            self._draining_peers.add(node_id)
+        else:
+            self._draining_peers.discard(node_id)
         self._departures.see(node_id, status)
         self._handover.node_changed(node_id, status)
 

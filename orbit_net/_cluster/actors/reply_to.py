@@ -47,6 +47,9 @@ SHED: Final = "the actor or its node is overloaded: the invocation was not execu
 LINK_FULL: Final = "the link to "
 """The start of the description of a full ``Failure`` that comes from a forwarding node, not from the actor's."""
 
+UNDRAINED: Final = " has stopped without draining"
+"""The end of the description of a ``Failure`` from a forwarding node whose next hop has failed."""
+
 BLOCKED: Final = "the method blocked the event loop until its node lost its lease"
 """The description of a LOST invocation that may stop the next node too."""
 

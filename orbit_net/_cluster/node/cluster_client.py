@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 import anyio
 
 from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
@@ -17,7 +18,7 @@ from orbit_net._cluster.actors.link import NodeLink
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.directory.static import StaticNodeResolver
 from orbit_net._cluster.state.listing import KeyIterator
-from orbit_net.errors import ConfigurationError, OrbitError, RpcError
+from orbit_net.errors import ConfigurationError, OrbitError, OrbitTimeout, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import ListActorsRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.actors.call_order import Route
+    from orbit_net._cluster.actors.call_order import Line, Route
     from orbit_net._cluster.actors.reference import ActorRef
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import OutgoingCall, TlsConfig
@@ -42,6 +43,9 @@ Actor = TypeVar("Actor")
 _CACHED_OWNERS: Final = 100_000
 _PROBE_PAUSE: Final = 2.0
 """Seconds between checks of a node."""
+_SILENCE: Final = 0.2
+"""Seconds without a response, after a timeout or a failed check, until a node counts as failed. The timeout alone may
+be that of one slow actor, which must not reorder the invocations of others."""
 _TRY_ANOTHER: Final = (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.UNIMPLEMENTED)
 
 
@@ -55,8 +59,9 @@ class _GatewayInvoker(Invoker):
         self._gateways = gateways
         self._tasks = tasks
         self._responding: dict[NodeLink, NodeId] = {}
-        self._silent: set[NodeLink] = set()
-        """The nodes whose last check has failed."""
+        self._silent: dict[NodeLink, float] = {}
+        """The nodes that have not responded since a timeout or a failed check, with the time of that."""
+        self._check_now = {link: Signal() for link in gateways}
         self._owners: BoundedDict[AddressableReference, NodeLink] = BoundedDict(_CACHED_OWNERS)
 
     def start(self) -> None:
@@ -82,10 +87,11 @@ class _GatewayInvoker(Invoker):
                 self._responding[link] = await link.info(timeout=self.settings.connect_timeout)
             except OrbitError:
                 self._responding.pop(link, None)
-                self._silent.add(link)
+                self._silent.setdefault(link, anyio.current_time())
             else:
-                self._silent.discard(link)
-            await anyio.sleep(_PROBE_PAUSE)
+                self._silent.pop(link, None)
+            with anyio.move_on_after(_PROBE_PAUSE):
+                await self._check_now[link].wait()
 
     def _cached_route(self, reference: AddressableReference, via: Sequence[NodeId], attempts: int) -> Route:
         link = self._owners.get(reference)
@@ -97,19 +103,34 @@ class _GatewayInvoker(Invoker):
     def _is_usable(self, route: Route) -> bool:
         return route[1] not in self._silent or not self._responding
 
+    def _held_until(self, line: Line, now: float) -> float:
+        if line.sent and line.route is not None and not self._is_usable(line.route):
+            _, link = line.route
+            assert link is not None
+            failed_at = self._silent[link] + _SILENCE
+            if now < failed_at:
+                return failed_at
+            line.release()
+        return super()._held_until(line, now)
+
     def _learn_host(self, reference: AddressableReference, route: Route, host: NodeId | None) -> bool:
         _, used = route
         assert used is not None
+        if self._silent:
+            self._silent.pop(used, None)
         link = used
         if self._responding.get(used) != host:
             link = next((one for one, node in self._responding.items() if node == host), used)
         self._owners[reference] = link
         return link is not used
 
-    def _note_error(self, route: Route) -> None:
+    def _note_error(self, route: Route, error: OrbitError) -> None:
         _, link = route
         assert link is not None
         self._responding.pop(link, None)
+        if isinstance(error, OrbitTimeout):
+            self._silent.setdefault(link, anyio.current_time())
+            self._check_now[link].set()
 
 
 class _ClientNode(ActorNode):

@@ -1,7 +1,7 @@
 """One caller's calls to an actor start in the order sent, while the actor moves and links open, fill or break."""
 
 from collections import defaultdict
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from os import environ
@@ -10,12 +10,14 @@ from random import Random
 import anyio
 import pytest
 
+from orbit_net._cluster.actors.invocation_router import MAX_DELIVERIES
 from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net.actors import Actor, ActorNode, ClusterClient, LinkSettings, reentrant
+from orbit_net.client import BackoffPolicy
 from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver
-from orbit_net.errors import OrbitTimeout
-from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, key_of
+from orbit_net.errors import ConnectionLost, OrbitTimeout
+from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus, key_of
 from orbit_net.observe import InvocationRetried
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
@@ -87,6 +89,10 @@ class UnevenNetwork(MemoryNetwork):
         super().__init__(tasks)
         self.random = random
         self.latencies = (0.001, 0.004, 0.02, 0.06)
+        self.inbound = defaultdict(partial(BreakableLink, super().connect))
+
+    async def connect(self, target):
+        return await self.inbound[target].connect(target)
 
     def _pair(self, target):
         return SlowLink(self.random.choice(self.latencies), 1_000).pair()
@@ -115,13 +121,12 @@ class Cluster:
             await self.stopped.wait()
 
     async def _open_node(self, name, enter):
-        connect = self.network.connect
+        cable = self.cables[name] = BreakableLink(self.network.connect)
         if self._static:
             listed = [node_info(one) for one in (*self.nodes, name)]
             directory = StaticNodeResolver(listed, local=NodeId(name))
         else:
-            directory = await enter(EtcdNodeResolver(["etcd:1"], connector=connect))
-        cable = self.cables[name] = BreakableLink(connect)
+            directory = await enter(EtcdNodeResolver(["etcd:1"], connector=cable.connect))
         node = ActorNode(NodeId(name), directory, settings=self._settings, connector=cable.connect, store=self._store)
         node.register(Plain)
         node.register(Durable)
@@ -136,9 +141,10 @@ class Cluster:
         self.nodes[name] = node
         return node
 
-    async def client(self, names):
+    async def client(self, names, connector=None):
         targets = [f"{name}:1" for name in names]
-        client = ClusterClient(targets, security=None, settings=self._settings, connector=self.network.connect)
+        connector = connector or self.network.connect
+        client = ClusterClient(targets, security=None, settings=self._settings, connector=connector)
         return await self._tasks.start(self._run, lambda enter: enter(client))
 
     def rebalance(self):
@@ -147,6 +153,28 @@ class Cluster:
             for reference, activation in node.actors._activations.items():
                 if choose(reference, map(NodeId, self.nodes)) != node.node_id:
                     activation.move()
+
+    @asynccontextmanager
+    async def outage(self, name, *, is_silent):
+        """Cut a node off during the block. Yield an event that is set when the node "c" sees its lease end."""
+        lease_ended = anyio.Event()
+
+        def on_change(node_id, status):
+            if (node_id, status) == (NodeId(name), NodeStatus.STOPPED):
+                lease_ended.set()
+
+        self.nodes["c"].directory.subscribe(on_change)
+        cables = (self.cables[name], self.network.inbound[f"{name}:1"])
+        for cable in cables:
+            if is_silent:
+                cable.silence()
+            else:
+                await cable.sever()
+        try:
+            yield lease_ended
+        finally:
+            for cable in cables:
+                cable.restore()
 
     def host_of(self, kind, key):
         (name,) = (name for name, node in self.nodes.items() if node.actors.hosts(reference_of(kind, key)))
@@ -465,3 +493,118 @@ async def test_cancelled_calls_do_not_block_later_ones_and_nothing_is_retained()
         await anyio.sleep(2)
         assert started["later"] == list(range(5))
         assert (client._node._invoker._lines, len(cluster.nodes["b"]._router._trails)) == ({}, 0)
+
+
+# --- a failed host -----------------------------------------------------------------------------------
+
+
+async def call_that_may_fail(actor, name):
+    with suppress(ConnectionLost, OrbitTimeout):
+        await actor.record(name, 0, 0)
+
+
+async def warm_actor(cluster, kind, gateways):
+    """Return a caller's proxy of an actor that is active on "a". The caller is "c", or a client of ``gateways``."""
+    cluster.network.latencies = (0.001,)
+    caller = await cluster.client(gateways) if gateways else cluster.nodes["c"]
+    await anyio.sleep(0.5)
+    actor = caller.actor(kind, key_that_prefers(kind, "abc"))
+    await actor.record("warm", 0, 0)
+    return actor
+
+
+@pytest.mark.parametrize("kind", [Plain, Durable])
+@pytest.mark.parametrize("gateways", ["", "c"], ids=["node", "client"])
+async def test_call_after_the_lease_of_a_frozen_host_does_not_wait_for_unanswered_ones(gateways, kind):
+    async with cluster_of("abc") as cluster:
+        actor = await warm_actor(cluster, kind, gateways)
+        async with cluster.outage("a", is_silent=True) as lease_ended, anyio.create_task_group() as tasks:
+            tasks.start_soon(call_that_may_fail, actor, "stuck")
+            await lease_ended.wait()
+            with anyio.fail_after(0.5):
+                await send(actor, "later", 5)
+    assert started["later"] == list(range(5))
+    assert started["stuck"] == ([0] if kind is Durable else [])
+
+
+async def test_calls_that_a_gateway_could_not_send_to_a_frozen_host_do_not_wait_for_those_it_has_sent():
+    async with cluster_of("abc") as cluster:
+        actor = await warm_actor(cluster, Plain, "c")
+        async with cluster.outage("a", is_silent=True) as lease_ended, anyio.create_task_group() as tasks:
+            tasks.start_soon(call_that_may_fail, actor, "exceeds the send window" * 100_000)
+            await anyio.sleep(1)
+            tasks.start_soon(call_that_may_fail, actor, "blocks the send loop")
+            await anyio.sleep(1)
+            tasks.start_soon(send, actor, "queued", 5)
+            await lease_ended.wait()
+            with anyio.fail_after(0.5):
+                await send(actor, "later", 1)
+            assert started["queued"] == list(range(5))
+
+
+@pytest.mark.parametrize("gateways", ["", "c"], ids=["node", "client"])
+async def test_call_after_the_lease_of_a_killed_host_does_not_wait_out_the_backoff_of_an_earlier_one(gateways):
+    settings = LinkSettings(backoff=BackoffPolicy(initial=20, maximum=20))
+    async with cluster_of("abc", settings=settings) as cluster:
+        actor = await warm_actor(cluster, Durable, gateways)
+        async with cluster.outage("a", is_silent=False) as lease_ended, anyio.create_task_group() as tasks:
+            tasks.start_soon(actor.record, "caller", 0, 0)
+            await lease_ended.wait()
+            began = anyio.current_time()
+            await actor.record("caller", 1, 0)
+            assert anyio.current_time() - began < 0.5
+    assert started["caller"] == [0, 1]
+
+
+async def test_call_through_a_gateway_succeeds_after_more_retries_than_max_deliveries():
+    settings = LinkSettings(backoff=BackoffPolicy(initial=0.01, maximum=0.01))
+    async with cluster_of("ab", static=True, settings=settings) as cluster, anyio.create_task_group() as tasks:
+        cluster.network.latencies = (0.001,)
+        actor = (await cluster.client("b")).actor(Plain, key_that_prefers(Plain, "ab"))
+        await cluster.cables["b"].sever()
+        with Witness() as witness:
+            tasks.start_soon(send, actor, "client", 1)
+            await anyio.sleep(2)
+        assert len(witness.of(InvocationRetried)) > MAX_DELIVERIES
+        cluster.cables["b"].restore()
+    assert_in_order(["client"], 1)
+
+
+async def test_client_stops_following_unanswered_calls_to_a_silent_gateway_after_a_timeout():
+    async with cluster_of("ac") as cluster, anyio.create_task_group() as tasks:
+        cluster.network.latencies = (0.001,)
+        to_a = BreakableLink(cluster.network.connect)
+        connectors = {"a:1": to_a.connect, "c:1": cluster.network.connect}
+        client = await cluster.client("ac", lambda target: connectors[target](target))
+        key = key_that_prefers(Plain, "ac")
+        await anyio.sleep(0.5)
+        await client.actor(Plain, key).record("warm", 0, 0)
+        to_a.silence()
+        tasks.start_soon(client.actor(Plain, key).record, "stuck", 0, 0)
+        with pytest.raises(OrbitTimeout):
+            await client.actor(Plain, key, timeout=0.5).record("timed out", 0, 0)
+        await client.actor(Plain, key, timeout=0.5).record("later", 0, 0)
+        to_a.restore()
+
+
+async def test_timeout_of_another_actor_does_not_reorder_calls_that_wait_in_a_moving_mailbox():
+    key = key_that_prefers(Durable, "bac")
+    async with cluster_of("ac") as cluster, anyio.create_task_group() as tasks:
+        cluster.network.latencies = (0.01,)
+        client = await cluster.client("ac")
+        await anyio.sleep(0.5)
+        actor, slow = client.actor(Durable, key), client.actor(Plain, key_that_prefers(Plain, "abc"), timeout=0.5)
+        await actor.numbers()
+        await slow.publish()
+        await cluster.add("b")
+        tasks.start_soon(actor.record, "client", 0, 1.5)
+        await anyio.sleep(0.1)
+        tasks.start_soon(actor.record, "client", 1, 0)
+        await anyio.sleep(0.1)
+        cluster.rebalance()
+        with pytest.raises(OrbitTimeout):
+            await slow.record("slow", 0, 1)
+        tasks.start_soon(actor.record, "client", 2, 0)
+        await anyio.sleep(0.5)
+        assert len(cluster.nodes["c"]._router._trails) == 0
+    assert started["client"] == [0, 1, 2]
