@@ -46,7 +46,7 @@ BUGS = {
         "_renew",
         "incarnation.prolong(self._safe(asked))",
         "incarnation.prolong(self._safe(anyio.current_time()))",
-        seed=18,
+        seed=52,
     ),
     "a lease is renewed only once": Bug(Incarnation, "prolong", "self.until = until", "pass", seed=2),
     "a lost lease is forgotten": Bug(Membership, "_end", "self._old.add(self.incarnation.lease)", "pass"),
@@ -59,11 +59,11 @@ BUGS = {
     # --- fences and claims
     "the fence is that of the node": Bug(Ownership, "claim", "offset + pair.mod_revision", "incarnation.lease"),
     "an actor given to an earlier life is run": Bug(
-        Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=18
+        Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=46
     ),
     "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
     "an actor is given away that somebody has": Bug(
-        ownership, "place", "_unchanged(expected)", "_unchanged(expected[len(assignments) :])", seed=2
+        ownership, "place", "_unchanged(expected)", "_unchanged(expected[len(assignments) :])"
     ),
     # --- deactivation
     "the place is given up before the last write": Bug(
