@@ -299,12 +299,13 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             # handler must not have acted on the first.
             is_late = not stream.ended
             while not stream.ended and stream.failure is None:
+                if len(stream.inbox) > 1:  # waiting grants credit, so the messages would pile up without limit
+                    raise self._wrong_count()
                 await stream.arrival()
             if is_late and stream.failure is None:
                 await self._runner.wait_with_request(self)
             if stream.ended and len(stream.inbox) != 1:
-                text = f"{self.method} takes one message, and the request had {len(stream.inbox)}"
-                raise GRPCError(Status.UNIMPLEMENTED, text)
+                raise self._wrong_count()
         elif (
             not self._headers_sent
             and self._context.settings.response_headers == "first-request"
@@ -325,6 +326,10 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         except CodecError as error:
             raise self._unreadable(*decode_failure("the request message", error)) from error
         return await self._pass_hooks(message, data) if self._hooks.sees_messages else message
+
+    def _wrong_count(self) -> GRPCError:
+        text = f"{self.method} takes one message, and the request had {len(self._stream.inbox)}"
+        return GRPCError(Status.UNIMPLEMENTED, text)
 
     async def _pass_hooks(self, message: Request, data: bytes) -> Request:
         try:

@@ -96,6 +96,17 @@ async def test_unary_request_with_zero_or_two_messages_is_unimplemented():
         assert (await call(peer, 5))[2] == {"grpc-status": "0"}
 
 
+async def test_unary_call_fails_at_its_second_message_although_the_request_stays_open():
+    async with raw_client() as (server, peer):
+        await peer.send(peer.headers(1, request_headers()), peer.data(1, ONE))
+        await anyio.wait_all_tasks_blocked()
+        await peer.send(peer.data(1, ONE))
+        *_, trailers = await peer.response(1)
+        assert trailers["grpc-status"] == "12"
+        assert "takes one message" in trailers["grpc-message"]
+        await assert_no_leaks(server)
+
+
 @pytest.mark.parametrize(
     ("body", "status", "text"),
     [

@@ -166,10 +166,7 @@ class WebStream(ABC):
     async def arrival(self) -> None:
         if self._waiting:
             raise LocalProtocolError("another task is already receiving from this call")
-        # Only a call that takes one message waits with messages buffered. It fails now, without buffering more.
-        if len(self.inbox) > 1:
-            self.ended = True
-        elif not self._pull():
+        if not self._pull():
             self._waiting = True
             try:
                 await self._wait()
