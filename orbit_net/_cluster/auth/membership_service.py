@@ -10,12 +10,15 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.auth.refusal_log import RefusalLog
+from orbit_net._rpc.server.small_requests import with_small_requests
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.shared import ProofProto
 from orbit_net.proto.orbit.shared.services import MembershipServiceBase
 
 if TYPE_CHECKING:
+    from grpclib.const import Handler
+
     from orbit_net._cluster.auth.cluster_secret import ClusterSecret
     from orbit_net.server import ServerStream
 
@@ -35,6 +38,10 @@ class MembershipService(MembershipServiceBase):
     def __init__(self, secret: ClusterSecret | None) -> None:
         self._secret = secret
         self._refusals = RefusalLog()
+
+    def __mapping__(self) -> dict[str, Handler]:
+        """Return the handlers. They accept only small requests, because they usually need no token."""
+        return with_small_requests(super().__mapping__())
 
     async def prove(self, stream: ServerStream[ProofProto, ProofProto]) -> None:
         """Send a challenge, verify the client's proof, and return the server's proof."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.public import set_module
+from orbit_net._rpc.server.small_requests import with_small_requests
 from orbit_net._rpc.services.health.answer import one_status, status_changes
 from orbit_net._rpc.services.health.registry import OVERALL, HealthRegistry, ServingStatus
 from orbit_net.proto.orbit.shared import HealthCheckRequest, HealthCheckResponse, HealthCheckResponseServingStatus
@@ -12,6 +13,8 @@ from orbit_net.proto.orbit.shared.services import HealthServiceBase
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+
+    from grpclib.const import Handler
 
 
 _ORBIT: Final = "orbit"
@@ -31,6 +34,10 @@ class OrbitHealthService(HealthServiceBase):
         self.registry = HealthRegistry() if registry is None else registry
         if self.registry.get(_ORBIT) is None:
             self.registry.set(_ORBIT, ServingStatus.SERVING)
+
+    def __mapping__(self) -> dict[str, Handler]:
+        """Return the handlers. They accept only small requests, because they usually need no token."""
+        return with_small_requests(super().__mapping__())
 
     async def set_serving_status(self, status: ServingStatus) -> None:
         """Set the node's health status, both for the whole server and for the service name ``orbit``."""

@@ -244,7 +244,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         """
         self._limit = size
         if not self._stream.limit_messages(size):
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message is larger than the limit of {size} bytes")
+            raise _too_large(size)
 
     def retype(self, message_type: type[Any]) -> bool:
         """Use ``message_type``, which must have the same protobuf encoding, for this call's messages.
@@ -321,6 +321,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         self._received += 1
         data = self._decompress(received) if type(received) is CompressedMessage else received
         self.message_size = len(data)
+        if self._limit is not None and self.message_size > self._limit:  # it had arrived before the limit was set
+            raise _too_large(self._limit)
         try:
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
@@ -450,6 +452,10 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     def __repr__(self) -> str:
         state = "answered" if self._trailers_sent else "cancelled" if self.cancelled else "open"
         return f"<ServerStream {self.method} {state}, {self._received} received, {self._sent} sent>"
+
+
+def _too_large(limit: int) -> GRPCError:
+    return GRPCError(Status.RESOURCE_EXHAUSTED, f"a message is larger than the limit of {limit} bytes")
 
 
 def reject(context: ServerContext, stream: CallStream, head: RequestHead, rejection: Rejection) -> None:

@@ -152,3 +152,14 @@ async def test_nodes_one_step_apart_in_a_secret_rotation_can_connect():
             async with visitors.channel(client) as channel:
                 await check(channel)
             assert visitors.identities[-1] == N1
+
+
+@pytest.mark.parametrize(("size", "status"), [(1_025, Status.PERMISSION_DENIED), (10_000, Status.RESOURCE_EXHAUSTED)])
+async def test_proof_is_read_only_if_it_is_no_larger_than_the_longest_name_of_a_node(size, status):
+    async with ChannelFor([secured(OLD).service], settings=ChannelSettings(compression="gzip")) as channel:
+        with pytest.raises(RpcError) as caught:
+            async with MembershipServiceStub(channel).prove() as stream:
+                await stream.send_message(ProofProto(nonce=bytes(32), node="🙂" * size, code=bytes(32)))
+                await stream.recv_message()
+                await stream.recv_message()
+    assert caught.value.status is status

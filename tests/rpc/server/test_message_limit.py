@@ -1,5 +1,6 @@
 """A handler that takes smaller messages than its server."""
 
+import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
@@ -7,6 +8,7 @@ from orbit_net.client import ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.status import Status
 from support.echo import Echo, running
+from support.memory import in_memory
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
@@ -61,3 +63,16 @@ async def test_lowered_size_limit_rejects_a_partly_received_message():
                 await stream.send_message(b"x" * 3_000_000)
                 await stream.recv_message()
         assert caught.value.status is Status.RESOURCE_EXHAUSTED
+
+
+async def test_limit_applies_to_a_message_that_has_arrived_before_it_was_set():
+    class Late(Echo):
+        async def chat(self, stream):
+            await anyio.wait_all_tasks_blocked()
+            stream.limit_messages(10)
+            await stream.send_message(await stream.recv_message())
+
+    async with in_memory(Late()) as (_, _, stub), stub.chat() as stream:
+        await stream.send_message(b"x" * 11, end=True)
+        with pytest.raises(RpcError, match="limit of 10 bytes"):
+            await stream.recv_message()

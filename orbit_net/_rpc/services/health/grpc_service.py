@@ -8,6 +8,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
+from orbit_net._rpc.server.small_requests import with_small_requests
 from orbit_net._rpc.services.health.answer import all_statuses, one_status, status_changes
 from orbit_net.proto.grpc.health.v1 import (
     HealthCheckRequest,
@@ -20,6 +21,8 @@ from orbit_net.proto.grpc.health.v1.services import HealthBase
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+
+    from grpclib.const import Handler
 
     from orbit_net._rpc.services.health.registry import HealthRegistry, ServingStatus
 
@@ -38,6 +41,10 @@ class GrpcHealthService(HealthBase):
 
     def __init__(self, registry: HealthRegistry) -> None:
         self._registry = registry
+
+    def __mapping__(self) -> dict[str, Handler]:
+        """Return the handlers. They accept only small requests, because they usually need no token."""
+        return with_small_requests(super().__mapping__())
 
     def __health__(self, service: str) -> str | None:
         """Return the name of a service's status for the server's HTTP health endpoint; None if it is not registered."""

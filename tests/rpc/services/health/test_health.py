@@ -6,7 +6,7 @@ import anyio
 import pytest
 from grpclib.const import Status
 
-from orbit_net.client import Channel
+from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.health import OVERALL, GrpcHealthService, HealthRegistry, OrbitHealthService, ServingStatus
 from orbit_net.proto.grpc.health import v1
@@ -14,6 +14,7 @@ from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.orbit import shared
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
 from orbit_net.server import Server, ServerSettings
+from orbit_net.testing import ChannelFor
 from support.settle import assert_no_leaks
 from support.timeouts import retry_until_started
 
@@ -147,3 +148,20 @@ async def test_set_serving_status_updates_both_overall_and_orbit_service_health(
     service = OrbitHealthService()
     await service.set_serving_status(ServingStatus.NOT_SERVING)
     assert dict(service.registry.statuses) == {"": ServingStatus.NOT_SERVING, "orbit": ServingStatus.NOT_SERVING}
+
+
+@pytest.mark.parametrize("compression", [None, "gzip"])
+@pytest.mark.parametrize("size", [10_000, 1_000_000])
+async def test_large_health_request_is_rejected_and_the_longest_name_is_not(compression, size):
+    registry, longest = HealthRegistry(), "a" * 1_024
+    registry.set(longest, ServingStatus.SERVING)
+    services = [OrbitHealthService(registry), GrpcHealthService(registry)]
+    async with ChannelFor(services, settings=ChannelSettings(compression=compression)) as channel:
+        for stub, request in (HealthServiceStub(channel), shared), (HealthStub(channel), v1):
+            large = request.HealthCheckRequest(service="a" * size)
+            with pytest.raises(RpcError, match="limit of 8192") as caught:
+                await stub.check(large)
+            assert caught.value.status is Status.RESOURCE_EXHAUSTED
+            with pytest.raises(RpcError, match="limit of 8192"):
+                await anext(aiter(stub.watch(large)))
+            assert (await stub.check(request.HealthCheckRequest(service=longest))).status == ServingStatus.SERVING
