@@ -10,6 +10,7 @@ from opentelemetry.trace import SpanKind, StatusCode, get_tracer, set_span_in_co
 
 import orbit_net
 from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.log.escape import shortened
 from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.public import set_module
@@ -252,7 +253,7 @@ def _end(span: Span, status: Status, message: str | None) -> None:
     if status is Status.OK:
         span.set_status(StatusCode.OK)
     else:
-        span.set_status(StatusCode.ERROR, f"{status.name}: {message}" if message else status.name)
+        span.set_status(StatusCode.ERROR, f"{status.name}: {shortened(message)}" if message else status.name)
     span.end()
 
 

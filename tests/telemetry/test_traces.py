@@ -24,6 +24,7 @@ from orbit_net.telemetry.opentelemetry import Traces
 from orbit_net.telemetry.trace_context import TraceFields, Untraced
 from support.delays import Delays, retrying
 from support.echo import Echo, EchoStub, RawCodec, running
+from support.memory import in_memory
 from support.settle import until
 from support.spans import named, parents, recorded
 
@@ -148,6 +149,20 @@ async def test_span_of_a_failed_call_has_its_status_and_message():
                 await stub.unary(b"x")
             await until(lambda: len(finished()) == 3)
     assert named(finished(), "Sent.test.Echo.Unary").status.description == "UNAVAILABLE: not now"
+
+
+async def test_span_has_only_the_start_of_a_huge_status_message():
+    class Repeating(Echo):
+        async def unary(self, request):
+            current_call().abort(Status.NOT_FOUND, request.decode())
+
+    with recorded() as (_, finished):
+        async with in_memory(Repeating()) as (_, _, stub):
+            with pytest.raises(RpcError):
+                await stub.unary(b"x" * 1_016_384)
+            await until(lambda: len(finished()) == 3)
+    description = named(finished(), "Recv.test.Echo.Unary").status.description
+    assert description == f"NOT_FOUND: {'x' * 16_384}… (1000000 more characters)"
 
 
 class Telling(Echo):

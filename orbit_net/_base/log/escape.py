@@ -18,6 +18,15 @@ _CONTROL: Final = (
 
 Not compiled at import, since most programs never need it.
 """
+_LONGEST: Final = 16_384
+"""Characters of a peer's text that are recorded: all that fit into the trailers of a call, by default."""
+
+
+def shortened(text: str) -> str:
+    """Return as much of ``text`` as a log record or a span should hold. Call this before you escape it."""
+    if len(text) <= _LONGEST:
+        return text
+    return f"{text[:_LONGEST]}… ({len(text) - _LONGEST} more characters)"
 
 
 def printable(text: str, keep: str = "") -> str:

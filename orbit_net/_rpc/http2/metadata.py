@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from binascii import Error as Base64Error
-from binascii import a2b_base64
+from binascii import a2b_base64, a2b_qp
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final, NoReturn, Self
@@ -40,9 +40,12 @@ TRANSPORT_KEYS: Final = (_RESERVED | _FORBIDDEN) - {"user-agent"} | {
     f"grpc-{name}" for name in ("status", "message", "timeout", "encoding", "accept-encoding", "previous-rpc-attempts")
 }
 """Headers that only the transport reads and writes. Not even :class:`RawMetadata` has them."""
-_UNSAFE = re.compile(rb"\A |[^ -$&-~]| \Z")
-"""Bytes to percent-encode, including leading and trailing spaces, which are invalid (RFC 9113 §8.2.1)."""
-_ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
+_SAFE: Final = bytes(range(ord(" "), ord("~") + 1)).replace(b"%", b"")
+"""The bytes of a status message that need no percent-encoding."""
+_FILLER: Final = b"\0"
+_ENCODED: Final = b"".join(bytes([byte]) + 2 * _FILLER if byte in _SAFE else b"%%%02X" % byte for byte in range(256))
+"""Three bytes for each byte: its escape, or else itself and two fillers."""
+_BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
 
 @set_module("orbit_net.client")
@@ -207,10 +210,31 @@ def decode_binary(value: bytes) -> bytes:
 
 
 def encode_message(message: str) -> bytes:
-    """Percent-encode a status message as UTF-8: ``%``, bytes outside printable ASCII, and spaces at either end."""
-    return _UNSAFE.sub(lambda match: b"%%%02X" % match[0][0], message.encode("utf-8", "replace"))
+    """Percent-encode a status message as UTF-8: ``%``, bytes outside printable ASCII, and spaces at either end.
+
+    A message may repeat megabytes of a request, so no Python code runs for each byte. Three translations give the
+    first, second and third byte of every result. They are interleaved, and the fillers are deleted::
+
+        a%b  ->  a__ %25 b__  ->  a%25b
+    """
+    value = message.encode("utf-8", "replace")
+    if value.translate(None, _SAFE):
+        spread = bytearray(3 * len(value))
+        for offset in range(3):
+            spread[offset::3] = value.translate(_ENCODED[offset::3])
+        value = bytes(spread).translate(None, _FILLER)
+    # A field value must not begin or end with a space (RFC 9113 §8.2.1).
+    if value.startswith(b" "):
+        value = b"%20" + value[1:]
+    if value.endswith(b" "):
+        value = value[:-1] + b"%20"
+    return value
 
 
 def decode_message(value: bytes) -> str:
     """Undo :func:`encode_message`; broken escapes and broken UTF-8 are kept as readable text, never an error."""
-    return _ESCAPE.sub(lambda match: bytes((int(match[1], 16),)), value).decode("utf-8", "replace")
+    if b"%" in value:
+        # Quoted-printable has the same escapes with "=" for "%", and its decoder runs no Python code for each one.
+        valid = _BROKEN_ESCAPE.sub(b"%25", value)
+        value = a2b_qp(valid.replace(b"=", b"=3D").replace(b"%", b"="))
+    return value.decode("utf-8", "replace")

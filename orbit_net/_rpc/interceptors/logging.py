@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 import anyio
 from grpclib.const import Status
 
-from orbit_net._base.log.escape import printable
+from orbit_net._base.log.escape import printable, shortened
 from orbit_net._base.public import set_module
 from orbit_net._rpc.interceptor import Call
 
@@ -24,7 +24,8 @@ class CallLogging:
     """A client or server interceptor that logs the method, status and duration of each call when it ends.
 
     Calls that end with OK are logged at ``level``, and all others at ``failure_level`` with their status message, which
-    is quoted because it may come from the peer. Payloads and metadata are never logged. Records go to ``logger``, by
+    is quoted and cut after 16,384 characters because it may come from the peer.
+    Payloads and metadata are never logged. Records go to ``logger``, by
     default ``orbit_net.calls``.
     """
 
@@ -49,7 +50,8 @@ class CallLogging:
             if status is Status.OK:
                 self._logger.log(self._level, "%s OK in %.1f ms", method, took)
             else:
-                self._logger.log(self._failure_level, "%s %s in %.1f ms: %r", method, status.name, took, text or "")
+                text = shortened(text or "")
+                self._logger.log(self._failure_level, "%s %s in %.1f ms: %r", method, status.name, took, text)
 
         # Not after proceed(): on a client that returns when the call has begun, and has no status yet.
         call.on_end(log)

@@ -28,6 +28,8 @@ NO_FIELDS: Final = HeaderTemplate([])
 _MESSAGE: Final = b"grpc-message"
 _MIN_MESSAGE: Final = 1_024
 """Bytes of a truncated status message that are kept whenever they fit."""
+_MAX_ESCAPED: Final = 4
+"""The multiple of the client's limit up to which a message is escaped, so that the log can name its exact size."""
 _CONTINUATION: Final = (b"8", b"9", b"A", b"B")
 """First hex digits of UTF-8 continuation bytes."""
 
@@ -69,13 +71,16 @@ def conclude(
     """
     if not stream.writable:
         return None
-    fields = [*_status_fields(status, message, details), *extra]
     # A client resets a stream with oversized trailers and reports a protocol error, which would lose the status.
     limit = stream.max_header_list
+    over = ""
+    if limit is not None and message and len(message) > _MAX_ESCAPED * limit:
+        message, over = message[: _MAX_ESCAPED * limit], "over "
+    fields = [*_status_fields(status, message, details), *extra]
     lost: tuple[str, str] | None = None
     if limit is not None and (size := template.size + list_size(fields)) > limit:
         fields, names = _fitted(status, message, details is not None, extra, limit - template.size)
-        lost = " and ".join(names), f"cannot send {size} bytes of headers; the peer accepts {limit}"
+        lost = " and ".join(names), f"cannot send {over}{size} bytes of headers; the peer accepts {limit}"
         if not fields:
             template = HeaderTemplate([*template.fields, *_status_fields(status)])
     stream.send_trailers(template, fields)

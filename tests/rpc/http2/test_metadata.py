@@ -297,3 +297,18 @@ def test_grpc_message_with_invalid_percent_encoding_stays_readable(value, text):
 def test_decoding_arbitrary_grpc_message_header_bytes_never_raises(value):
     """Arbitrary bytes give some text."""
     assert isinstance(decode_message(value), str)
+
+
+@given(st.text(max_size=40) | st.text(" %=a\0\n", max_size=8))
+@fuzz(100)
+def test_status_message_is_encoded_as_by_a_rule_for_each_byte(text):
+    plain = re.sub(rb"\A |[^ -$&-~]| \Z", lambda match: b"%%%02X" % match[0][0], text.encode("utf-8", "replace"))
+    assert encode_message(text) == plain
+
+
+@given(st.lists(st.sampled_from([b"%", b"=", b"3", b"d", b"D", b"z", b"_", b" ", b"\r", b"\n", b"\xc3"]), max_size=12))
+@fuzz(200)
+def test_status_message_is_decoded_as_by_a_rule_for_each_escape(pieces):
+    value = b"".join(pieces)
+    plain = re.sub(rb"%([0-9A-Fa-f]{2})", lambda match: bytes([int(match[1], 16)]), value)
+    assert decode_message(value) == plain.decode("utf-8", "replace")

@@ -124,3 +124,17 @@ async def test_bundled_interceptors_reject_calls_with_a_status_message():
         with pytest.raises(RpcError) as caught:
             await stub.unary(b"x")
         assert caught.value.message
+
+
+@pytest.mark.parametrize(("size", "end"), [(16_384, "xx'"), (1_016_384, "xx… (1000000 more characters)'")])
+async def test_call_logging_cuts_only_a_status_message_that_would_not_fit_the_trailers(caplog, size, end):
+    class Repeating(Echo):
+        async def unary(self, request):
+            raise GRPCError(Status.NOT_FOUND, request.decode())
+
+    async with in_memory(Repeating(), server_interceptors=[CallLogging()]) as (_, _, stub):
+        with pytest.raises(RpcError):
+            await stub.unary(b"x" * size)
+    [line] = [record.getMessage() for record in caplog.records if record.name == "orbit_net.calls"]
+    assert line.endswith(end)
+    assert 16_384 < len(line) < 16_500

@@ -149,3 +149,20 @@ async def test_trailers_exactly_at_the_header_limit_are_not_truncated(path, capl
             assert (trailers["grpc-message"] == whole) == (less != 1) == (not caplog.records)
             sizes.append(sum(len(name) + len(value) + 32 for name, value in trailers.items()))
     assert sizes[0] == sizes[1] > sizes[2]
+
+
+async def test_huge_status_message_is_cut_before_it_is_escaped(monkeypatch, caplog):
+    escaped = []
+
+    def counting(text):
+        escaped.append(len(text))
+        return encode_message(text)
+
+    monkeypatch.setattr("orbit_net._rpc.server.response.encode_message", counting)
+    async with in_memory(Verbose("%" * 3_000_000)) as (_, _, stub):
+        with pytest.raises(RpcError) as caught:
+            await stub.unary(b"")
+    assert caught.value.status is Status.NOT_FOUND
+    assert set(caught.value.message) == {"%"}
+    assert 0 < sum(escaped) < 200_000
+    assert "cannot send over " in caplog.text
