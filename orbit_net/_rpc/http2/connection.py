@@ -111,6 +111,7 @@ class H2Connection:
     def start(self, now: float) -> None:
         """Set the time at which our first SETTINGS are written."""
         self.tick(now)
+        self.guard.start(now)
         self._flow.sent_at = now
 
     def tick(self, now: float) -> None:
@@ -132,6 +133,15 @@ class H2Connection:
         except RemoteProtocolError as error:
             events += self.fail(error)
         return events
+
+    def receive_part(self, data: bytes, is_time_up: Callable[[], bool]) -> tuple[list[Event], bytes]:
+        """Like :meth:`receive_data`, but stop after a frame once ``is_time_up()``, and also return the rest."""
+        reader = self._reader
+        reader.is_time_up = is_time_up
+        try:
+            return self.receive_data(data), reader.unprocessed
+        finally:
+            reader.is_time_up, reader.unprocessed = None, b""
 
     def fail(self, error: RemoteProtocolError) -> list[Event]:
         """Fail the connection for a peer's error, such as a timeout, and return the events."""

@@ -40,7 +40,9 @@ class FrameReader:
     end_stream)`` is called once per header block, and ``on_frame(type, flags, stream_id, data, start, end)`` for all
     other frames.
 
-    ``unfinished_since`` is the ``now`` at which the current incomplete header block or non-DATA frame started.
+    ``unfinished_since`` is the ``now`` at which the current incomplete header block or non-DATA frame started. If
+    ``is_time_up`` is set and returns true after a frame, the remaining bytes are left in ``unprocessed``, and the owner
+    must feed them next.
     """
 
     __slots__ = (
@@ -60,8 +62,10 @@ class FrameReader:
         "_on_headers",
         "_started",
         "_tail",
+        "is_time_up",
         "now",
         "unfinished_since",
+        "unprocessed",
     )
 
     def __init__(
@@ -92,6 +96,8 @@ class FrameReader:
         self._block_frames = 0
         self._block_stream = 0
         self.now = 0.0
+        self.is_time_up: Callable[[], bool] | None = None
+        self.unprocessed = b""
         self.unfinished_since: float | None = None
 
     @property
@@ -162,6 +168,9 @@ class FrameReader:
                 self._continuation(stream_id, flags, data, start, end)
             else:
                 self._on_frame(kind, flags, stream_id, data, start, end)
+            if self.is_time_up is not None and self.is_time_up():
+                self.unprocessed = data[position:]
+                return
         else:
             self._needed = FRAME_HEADER_SIZE
         if position < size:

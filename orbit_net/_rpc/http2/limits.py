@@ -83,10 +83,13 @@ class TokenBucket:
 
 _UPDATES_PER_FRAME: Final = 4
 """Window updates that one of our DATA frames may legitimately cause: two each for stream and connection."""
+_UPDATES_PER_CALL: Final = 2
+"""Window updates for a call that gets no DATA: grpcio grants credit as soon as it waits for a response."""
 _SHORTEST_TIMEOUT: Final = 0.005
 """Seconds. A shorter timeout does not excuse a reset: a flood could attach one to each request."""
-_LONGEST_LAG: Final = 2.0
-"""Seconds for which requests may wait unread in the socket of an overloaded server, their resets behind them."""
+UNSEEN_LAG: Final = 10.0
+"""Seconds for which requests may wait unread in the socket, their resets behind them, without evidence of a stall.
+A connection's timers run at about this interval, so a longer stall makes them late."""
 
 
 class FloodGuard:
@@ -122,13 +125,21 @@ class FloodGuard:
         self.data_at = self.credited_at = -inf
         self.useful = 0
         self.overloaded = False
-        self._lag = TokenBucket(_LONGEST_LAG, 1.0)
+        self._lag = TokenBucket(UNSEEN_LAG, 1.0)
         self._lag.tokens = 0.0
         self._resets = TokenBucket(limits.resets, limits.resets_per_second)
         self._control = TokenBucket(limits.control, limits.control_per_second)
         self._updates = TokenBucket(limits.control, limits.control_per_second)
         self._due_updates = 0
         self._empty_run = 0
+
+    def start(self, now: float) -> None:
+        """Set the time from which the peer can have waited for calls."""
+        self._lag.take(now, 0)
+
+    def note_pause(self, stalled: float) -> None:
+        """Record a long pause between two reads, during which our own event loop has ``stalled`` for so long."""
+        self._lag.size = UNSEEN_LAG + stalled
 
     def reset(self) -> None:
         """Count a RST_STREAM that the peer sent or provoked."""
@@ -145,7 +156,9 @@ class FloodGuard:
             # waited for their deadlines concurrently.
             waited = age >= timeout / 2 or self._lag.take(self.now, max(timeout, grace) / stream_limit)
         self.overloaded = waited
-        if not waited:
+        if waited:
+            self._due_updates += _UPDATES_PER_CALL
+        else:
             self.reset()
 
     def call_opened(self) -> None:
@@ -153,8 +166,9 @@ class FloodGuard:
         self.useful += 2
 
     def call_completed(self) -> None:
-        """Allow one more reset for each completed call."""
+        """Allow one more reset, and the call's own window updates, for each completed call."""
         self._resets.give(1)
+        self._due_updates += _UPDATES_PER_CALL
         self.answered = True
 
     def call_unserved(self) -> None:

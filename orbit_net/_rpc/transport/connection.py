@@ -16,14 +16,17 @@ from time import time
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
+import anyio.lowlevel
 from grpclib.const import Status
 from h2.errors import ErrorCodes
 
 from orbit_net._base.aio.backend import cancellation_probe, clock, is_loop_shutdown
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
+from orbit_net._rpc.burst import BUDGET
 from orbit_net._rpc.http2 import (
     ConnectionFailed,
     FloodLimits,
@@ -41,6 +44,7 @@ from orbit_net._rpc.http2 import (
     WireSettings,
 )
 from orbit_net._rpc.http2.keepalive import TOO_MANY_PINGS, PingStrikes, ServerKeepaliveSettings
+from orbit_net._rpc.http2.limits import UNSEEN_LAG
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings, StallBudget
 from orbit_net._rpc.http2.receipts import RECEIPT_BYTES, RECEIPT_INTERVAL, confirm_arrival
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
@@ -186,7 +190,15 @@ _STALL: Final = 20.0
 """Seconds that a peer may keep sending control frames without reading our acknowledgements."""
 _WRITE_ERROR_GRACE: Final = 0.5
 """Seconds for the reader to find the cause of a write error: a TLS alert precedes the reset."""
+_ALWAYS_QUICK: Final = 4_096
+"""Bytes of input that take only milliseconds, whatever frames they hold. More are processed against the clock."""
 _NO_TIMEOUTS: Final = UpkeepSettings(patience=PeerTimeoutSettings(inf, inf, inf, inf))
+
+
+def _time_limit() -> Callable[[], bool]:
+    """Return a function that tells whether the reader has held the event loop for long enough, counted from now."""
+    until = stopwatch.now() + BUDGET
+    return lambda: stopwatch.now() > until
 
 
 @set_module("orbit_net.net")
@@ -477,12 +489,17 @@ class Connection:
 
     async def _read(self, upkeep: ConnectionTimers) -> None:
         receive, wire, writer = self._transport.receive, self.wire, self.writer
-        state, peer = wire.state, wire.peer
+        state, peer, guard = wire.state, wire.peer, wire.guard
         current_time = clock()
-        unanswered, unanswered_since = 0, wire.guard.now
+        unanswered, unanswered_since = 0, guard.now
+        unprocessed = b""
         while True:
             try:
-                data = await receive()
+                if unprocessed:
+                    await anyio.lowlevel.checkpoint()
+                    data, unprocessed = unprocessed, b""
+                else:
+                    data = await receive()
             except anyio.EndOfStream:
                 if not self._ending:
                     self._lose("the connection was closed by the peer", None)
@@ -497,11 +514,17 @@ class Connection:
             if not writer.heard:
                 writer.heard, unanswered, unanswered_since = True, 0, now
             unanswered += len(data)
+            if now - guard.now > UNSEEN_LAG:
+                guard.note_pause(stalled=max(0.0, upkeep.lateness(now)))
             wire.tick(now)
             if upkeep.dormant:
                 upkeep.nudge()
             was_full = state.open_streams >= peer.max_concurrent_streams
-            events = wire.receive_data(data)
+            if len(data) <= _ALWAYS_QUICK:
+                events = wire.receive_data(data)
+            else:
+                events, unprocessed = wire.receive_part(data, _time_limit())
+                unanswered -= len(unprocessed)
             if events:
                 self.dispatch(events)
             if unanswered >= RECEIPT_BYTES:

@@ -271,3 +271,21 @@ def test_resets_of_calls_that_the_client_has_waited_for_trip_no_flood_limit(traf
 def test_rapid_reset_limit_applies_even_to_calls_with_a_grpc_timeout(timeout, handlers_end):
     failure = cancel_in_batches(wait=0.001, timeout=timeout, handlers_end=handlers_end)
     assert "streams were reset (FloodLimits.resets)" in str(failure)
+
+
+@pytest.mark.parametrize("end", ["error", "timeout"])
+def test_window_updates_of_calls_that_get_no_data_trip_no_flood_limit(end):
+    """grpcio grants credit for a response before it knows that there is none."""
+    connection = started_server()
+    for batch in range(40):
+        ids = range(200 * batch + 1, 200 * batch + 201, 2)
+        connection.receive_data(b"".join(raw.headers(one, end=True) + raw.window_update(one, 5) for one in ids))
+        connection.tick((batch + 1) * 0.1)
+        for one in ids:
+            if end == "error":
+                connection.send_trailers(one, TRAILERS_ONLY)
+            else:
+                connection.receive_data(raw.reset(one))
+            connection.data_to_send()
+            connection.release(one)
+        assert connection.failure is None
