@@ -45,7 +45,7 @@ DURABLE_BUGS = {
         DurableRef, "_retried", "repeated=True", "repeated=True, sequence=header.sequence + 1", seed=2
     ),
     "nested calls of a retried turn have new keys": Bug(
-        TurnContext, "derived_header", "if not header.slot:", "if True:", seed=11
+        TurnContext, "derived_header", "if not header.slot:", "if True:", seed=56
     ),
     "a reminder is not indexed": Bug(Storage, "_write", "data, due, snapshot", "data, None, snapshot"),
 }
