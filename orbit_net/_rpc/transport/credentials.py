@@ -260,6 +260,8 @@ class Credentials:
     def reload(self) -> None:
         """Reload the TLS certificates from their files or provider function, for later handshakes. Blocks.
 
+        A connection attempt that has already started keeps the old certificates and CAs.
+
         Raises :class:`ConfigurationError` if the new certificates are unusable, and keeps the old ones.
         """
         with self._loading:

@@ -23,14 +23,15 @@ class WhoCalls(Echo):
 
 
 class Traffic:
-    """Calls on channels, one after the other on each, and what both ends presented on the newest connection."""
+    """Calls on channels, one after the other on each, and the certificates of each one's newest connection."""
 
     def __init__(self, server, target, node):
         self.server = server
         self.target = target
         self.node = node
         self.calls = 0
-        self.newest = (0, 0)
+        self.first = (0, 0)
+        self.newest = {}
         self.over = False
         self.channels = []
 
@@ -46,17 +47,17 @@ class Traffic:
         """Call on a connection that stays, and so shows the first certificates for ever."""
         async with Channel(self.target, codec=RawCodec(), tls=self.node.config()) as channel:
             self.channels.append(channel)
-            first = self.newest = await self.call(channel)
+            self.first = await self.call(channel)
             [self.stays] = self.server._connections
             while not self.over:
-                assert await self.call(channel) == first
+                assert await self.call(channel) == self.first
 
     async def restless(self):
         """Call on a channel whose connections the server drains."""
         async with Channel(self.target, codec=RawCodec(), tls=self.node.config()) as channel:
             self.channels.append(channel)
             while not self.over:
-                self.newest = await self.call(channel)
+                self.newest[channel] = await self.call(channel)
 
     async def drains(self):
         """Make handshakes happen: drain each connection but the one that stays."""
@@ -87,23 +88,26 @@ async def test_no_call_is_lost_while_certificates_change(tmp_path):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(traffic.steady)
             await traffic.until(lambda: traffic.calls)
-            assert traffic.newest == (theirs.serial, ours.serial)
+            assert traffic.first == (theirs.serial, ours.serial)
             for _ in range(WORKERS):
                 tasks.start_soon(traffic.restless)
             tasks.start_soon(traffic.drains)
-            await traffic.until(lambda: len(traffic.channels) > WORKERS)
+            await traffic.until(lambda: len(traffic.newest) == WORKERS)
             for step in range(3):
                 before = traffic.calls
-                if step == 2:  # trust the new authority everywhere before it is used anywhere
+                # Trust the new authority one step before using it. A connection attempt keeps the CAs that it started
+                # with, so each channel must first have connected with the certificates of that step.
+                if step == 1:
                     for node in (ours, theirs):
                         node.trust(old, new)
-                        node.authority = new
                     for owner in (server, *traffic.channels):
                         owner.tls.reload()
+                elif step == 2:
+                    ours.authority = theirs.authority = new
                 ours.renew()
                 theirs.renew()
                 expected = theirs.serial, ours.serial
-                await traffic.until(lambda expected=expected: traffic.newest == expected)
+                await traffic.until(lambda expected=expected: set(traffic.newest.values()) == {expected})
                 await traffic.until(lambda before=before: traffic.calls >= before + CALLS // 3 + 1)
             traffic.over = True
     assert traffic.calls >= CALLS
