@@ -439,9 +439,11 @@ class Balancer:
         """
         now, ready = anyio.current_time(), self.backends.ready
         self._stale = False
-        self._rebuild_at = now + max(0, len(self.backends) - _EAGER_REBUILD_LIMIT) * _REBUILD_INTERVAL
         self._picker = self.policy.update_state(ready, now)
         self.backends.emit_weights(now)
+        # The interval starts afterwards: on a busy machine a rebuild can outlast it, and every pick would then rebuild.
+        interval = max(0, len(self.backends) - _EAGER_REBUILD_LIMIT) * _REBUILD_INTERVAL
+        self._rebuild_at = anyio.current_time() + interval
 
     def _delay(self, call: PendingCall) -> None:
         if self._tasks is None:

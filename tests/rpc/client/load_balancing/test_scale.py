@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from orbit_net._rpc.client.balancer.policies.ring_hash import Ring, RingHashPicker, RingHashPolicy
 from orbit_net.client import (
     Channel,
     Connectivity,
@@ -22,6 +23,7 @@ from orbit_net.client import (
 from orbit_net.errors import ConnectError
 from orbit_net.net import TcpAddress
 from support.cpu_limits import Stopwatch, best, traced, within
+from support.settle import stand_still
 
 pytestmark = [pytest.mark.anyio, pytest.mark.stress]
 
@@ -177,7 +179,27 @@ def ready(subchannel):
     subchannel._serve_queue()
 
 
-async def test_thousands_of_queued_calls_each_start_once_as_backends_connect():
+def counted(monkeypatch, owner, name, *, seconds=0.0):
+    """Return a list that gets an item for each call of a method. Each call takes ``seconds`` of virtual time."""
+    calls, method = [], getattr(owner, name)
+
+    def counting(*args, **kwargs):
+        calls.append(None)
+        if seconds:
+            stand_still(seconds)
+        return method(*args, **kwargs)
+
+    monkeypatch.setattr(owner, name, counting)
+    return calls
+
+
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize("rebuild_seconds", [0.0, 1.0])
+async def test_thousands_of_queued_calls_each_start_once_as_backends_connect(monkeypatch, rebuild_seconds):
+    """A backend's state change neither picks for all calls again nor rebuilds the picker, however slow a rebuild is."""
+    rings = counted(monkeypatch, Ring, "of")
+    rebuilds = counted(monkeypatch, RingHashPolicy, "update_state", seconds=rebuild_seconds)
+    picks = counted(monkeypatch, RingHashPicker, "pick")
     balancer, resolution = idle(RingHash(max_ring_size=40_000), 3_000)
     calls = [Call(b"user-%d" % number) for number in range(3_000)]
     with Stopwatch() as watch:
@@ -199,10 +221,13 @@ async def test_thousands_of_queued_calls_each_start_once_as_backends_connect():
         for subchannel in balancer.subchannels:
             if subchannel.state is Connectivity.CONNECTING:
                 ready(subchannel)
-    print(f"{watch.seconds:.2f} s")
+    print(f"{watch.seconds:.2f} s, {len(picks)} picks, {len(rebuilds)} rebuilds")
     assert {call.begun for call in calls} == {1}
     assert not len(balancer._pick_queue)
     assert not len(balancer._stream_queues)
+    assert len(rings) == 1
+    assert len(rebuilds) < 10
+    assert len(calls) <= len(picks) < 2 * len(calls)
     assert within(watch.seconds, 5)
 
 

@@ -206,14 +206,18 @@ class RingHashPolicy(Policy[CandidateT]):
         self._header = None if settings.header is None else settings.header.encode()
         self._random = random
         self._backends: Sequence[CandidateT] = ()
+        self._hosts: list[tuple[str, float]] = []
         self._ring = Ring(())
 
     def update_backends(self, backends: Sequence[CandidateT]) -> None:
-        """Build the ring."""
+        """Build the ring, unless the backends' names and weights are unchanged."""
         settings = self._settings
         # Sort, so that the ring does not depend on the resolver's order.
         self._backends = sorted(backends, key=_ring_key)
         hosts = [(_ring_key(backend), backend.endpoint.weight) for backend in self._backends]
+        if hosts == self._hosts:
+            return
+        self._hosts = hosts
         smallest, largest, places = settings.min_ring_size, settings.max_ring_size, settings.places
         self._ring = Ring.of(hosts, smallest=smallest, largest=largest, places=places) if hosts else Ring(())
 
