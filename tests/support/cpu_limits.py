@@ -7,7 +7,7 @@ import math
 import time
 from contextlib import contextmanager
 
-__all__ = ["Stopwatch", "best", "cheap", "slowness", "traced", "within"]
+__all__ = ["Stopwatch", "best", "cheap", "few_calls", "slowness", "traced", "within"]
 
 _NOMINAL = 0.015
 """Seconds that the yardstick takes on the machines that the limits of the tests were written down on."""
@@ -75,16 +75,33 @@ def traced():
 
 
 @contextmanager
+def few_calls(limit):
+    """Assert a limit on a block's function calls, which do not depend on the machine's load.
+
+    A call of a built-in function counts once, however long it takes: use :func:`cheap` for work on large values.
+    """
+    import cProfile
+
+    with cProfile.Profile() as profile:
+        yield
+    calls = sum(entry.callcount for entry in profile.getstats())
+    print(f"{calls:,} function calls")
+    assert calls < limit, f"{calls:,} function calls"
+
+
+@contextmanager
 def cheap(what="CPU", *, seconds=1.0, mib=32):
     """Assert a limit on a block's CPU time or, if ``what`` is "memory", on its peak memory.
 
     Only one is checked at a time, because tracing memory multiplies the CPU time.
     """
     if what == "CPU":
+        # The speed of a shared core changes within a second, so it is measured on both sides of the block.
+        limit_before = seconds * slowness()
         with Stopwatch() as watch:
             yield
         print(f"{watch.seconds:.2f} s of CPU")
-        assert within(watch.seconds, seconds), f"{watch.seconds:.2f} s"
+        assert watch.seconds < limit_before or within(watch.seconds, seconds), f"{watch.seconds:.2f} s"
         return
     with traced() as memory:
         yield

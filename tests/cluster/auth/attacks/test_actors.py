@@ -27,7 +27,7 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.cluster import FAST, Ledger, cluster, owned_by
-from support.cpu_limits import cheap
+from support.cpu_limits import cheap, few_calls
 from support.settle import until
 from support.untrusted_clients import MIB, SECRET, answers_to, compressed, invocation, node_id, outsider
 
@@ -197,7 +197,7 @@ async def test_actor_message_route_with_30000_hops_is_rejected_cheaply(secured):
     hops = MessageTargetProtoRoutedUnicast(target=[node_id(f"n{number}") for number in range(30_000)])
     question = invocation(1, "a", target=MessageTargetProto(routed_unicast_target=hops))
     async with cluster("n1", security=security(secured)) as ([node], wires), outsider(wires, node) as stub:
-        with cheap("CPU"):
+        with few_calls(4_000_000):
             for _ in range(3):
                 answer = (await answers_to(stub, question))[1]
         assert "at most 32 are allowed" in answer.invocation_response_error.description

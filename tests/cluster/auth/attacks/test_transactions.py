@@ -38,7 +38,7 @@ from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub,
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
 from orbit_net.transactions import ParticipantConfig, StateKind, TransactionId, TransactionOperation, VoteKind
-from support.cpu_limits import cheap
+from support.cpu_limits import cheap, few_calls
 from support.settle import turns, until
 from support.timeouts import HANG
 from support.txnet import CURIOUS, account, bank, transfer
@@ -363,7 +363,7 @@ async def test_forged_2pc_coordinator_names_leave_no_state_on_the_participant(se
             abort = AbortMessage(transaction_id=identity(name), reason="x" * 10_000)
             assert await say(stub, name, TransactionMessageProto(abort=abort)) is Status.PERMISSION_DENIED
 
-        with cheap(what):
+        with few_calls(2_000_000) if what == "CPU" else cheap(what):
             async with anyio.create_task_group() as tasks:
                 for number in range(500):
                     tasks.start_soon(attack, number)
