@@ -11,6 +11,7 @@ import pytest
 from administration.cluster import Cluster
 
 import orbit_net
+from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.node.store_record import recorded_identity
 from orbit_net.actors import connect
 from support import upgrade_app
@@ -24,8 +25,8 @@ NEW = orbit_net.__version__
 PAYERS = [f"payer é{number}" for number in range(8)]
 PAYEES = [f"payee 中{number}" for number in range(8)]
 CALLERS = 4
-PAUSE = 0.05
-"""Seconds between two calls of one caller, which leaves the nodes enough CPU to start."""
+PAUSE = 0.25
+"""Seconds between two calls of one caller, and between two reads of one account. It leaves the nodes CPU to start."""
 
 
 @pytest.fixture
@@ -35,7 +36,10 @@ def anyio_backend():
 
 
 class Ledger:
-    """Makes the calls, and records outside the cluster what each account must hold. Any failed call fails the test."""
+    """Makes the calls, and records outside the cluster what each account must hold. Any failed call fails the test.
+
+    Accounts are checked concurrently: the books grow with time, so each second of waiting slows all later calls.
+    """
 
     def __init__(self, client):
         self.stopping = False
@@ -67,29 +71,47 @@ class Ledger:
 
     async def repeat_keyed_calls(self, last=None):
         """Repeat the ``last`` calls that had an idempotency key, or all of them."""
-        for payer, key, method, arguments, position in self._keyed[-(last or 0) :]:
-            assert await getattr(self.account(payer, key), method)(*arguments) == position
+        calls = self._keyed[-(last or 0) :]
+
+        async def repeat(name):
+            for payer, key, method, arguments, position in calls:
+                if payer == name:
+                    assert await getattr(self.account(payer, key), method)(*arguments) == position
+
+        await gather(repeat, zip(PAYERS))
+
+    async def read(self, names):
+        """Return the books of some accounts, by name."""
+        books = {}
+
+        async def read_one(name):
+            books[name] = await self.account(name).read()
+
+        await gather(read_one, zip(names))
+        return books
 
     async def wait_for_progress(self):
         """Wait until every payer has another entry, and its reminder has fired again."""
-        for name, before in {name: await self.account(name).read() for name in PAYERS}.items():
-            while True:
-                book = await self.account(name).read()
-                if len(book.entries) > len(before.entries) and len(book.ticks) > len(before.ticks):
-                    break
+
+        async def wait(name):
+            book = before = await self.account(name).read()
+            while len(book.entries) <= len(before.entries) or len(book.ticks) <= len(before.ticks):
                 await anyio.sleep(PAUSE)
+                book = await self.account(name).read()
+
+        await gather(wait, zip(PAYERS))
 
     async def wait_for_handover(self, earlier, later):
         """Wait until a payer and a payee have each been saved by one release, and next by the other."""
         for names in (PAYERS, PAYEES):
-            while not any([(earlier, later) in pairwise((await self.account(one).read()).versions) for one in names]):
+            while not any((earlier, later) in pairwise(book.versions) for book in (await self.read(names)).values()):
                 await anyio.sleep(PAUSE)
 
     async def verify(self, old):
         def comparable(entries):
             return [(entry, entry.at.utcoffset()) for entry in sorted(entries, key=lambda entry: entry.number)]
 
-        books = {name: await self.account(name).read() for name in PAYERS + PAYEES}
+        books = await self.read(PAYERS + PAYEES)
         for name, book in books.items():
             assert comparable(book.entries) == comparable(self._entries[name])
             assert book.changed.isoformat() == "2026-07-01T12:00:00+02:00"

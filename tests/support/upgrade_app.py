@@ -13,6 +13,8 @@ from orbit_net.actors import Actor, transactional
 ZONE = ZoneInfo("Europe/Zurich")
 TEXT = "Zürich 中 😀"
 _ENTRIES_PER_ACTIVATION = 5
+_TICK_SECONDS = 2.0
+"""At a shorter period the reminders' transactions saturate a busy machine, and starve the calls."""
 
 
 @dataclass
@@ -58,7 +60,7 @@ class Account(Actor[Book]):
         return await self.forward(payee, entry)
 
     async def subscribe(self, payee: str) -> None:
-        self.set_reminder(TEXT, self._tick, payee, TEXT, every=0.5)
+        self.set_reminder(TEXT, self._tick, payee, TEXT, every=_TICK_SECONDS)
 
     @transactional
     async def _tick(self, payee: str, text: str) -> None:
