@@ -26,6 +26,9 @@ THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rp
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
 CHANGES := tests/releases/test_changes.py
+# Collecting only the files with stress tests spares each worker the import of the whole suite.
+FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(CHANGES)), \
+	$(sort $(shell grep -rl --include='test_*.py' 'mark\.stress' tests)))
 # What a program prints on an older release changes only if the program is edited.
 RECENT_CHANGES := -k 'not 0.3.0 and not 0.4.0'
 ADAPTER := tests/interop/test_adapter.py
@@ -63,7 +66,7 @@ upgrade: .venv-full/installed ## run the previous release's examples and public 
 	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) $(TESTS)
 
 floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
-	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(addprefix --ignore=,tests/interop $(COSTS) $(MUTANTS) $(CHANGES)) $(call pick,-k 'not trio')
+	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(FLOODS) $(call pick,-k 'not trio')
 
 costs: .venv-full/installed ## check the CPU time and memory that hostile input costs
 	$(BIN)/pytest -q -m stress $(COSTS)
