@@ -1,6 +1,7 @@
 #!/bin/sh
 # Print the path of a working interpreter. Exit status 69: there is none.
-#   find_python.sh main                python3 if it is CPython 3.11 or newer, else the oldest such version
+#   find_python.sh main                $MAIN_PYTHON or python3 if it is CPython 3.11 or newer, else the oldest such version
+#   find_python.sh optimized           the same if it was built with profile-guided optimization, else conda-forge's 3.11
 #   find_python.sh 3.13 | 3.14t | pypy from PATH or pyenv; otherwise installed into .tools, from conda-forge or Debian
 set -u
 
@@ -9,7 +10,7 @@ try() {
     condition=$1
     shift
     for program in "$@"; do
-        "$program" -c "import sys, venv, ensurepip; assert sys.implementation.name == 'cpython' and $condition
+        "$program" -c "import sys, sysconfig, venv, ensurepip; assert sys.implementation.name == 'cpython' and $condition
 print(sys.executable, end='')" 2>/dev/null && exit
     done
 }
@@ -18,24 +19,33 @@ try_version() {
     try True "python$1" "$(pyenv root 2>/dev/null)/versions/$1".*/bin/python "$PWD/.tools/python$1/bin/python"
 }
 
+# Install the conda-forge package $2 as .tools/python$1.
+install() {
+    command -v micromamba >/dev/null || return
+    echo "Installing $2 into .tools (once; make clean removes it)." >&2
+    micromamba create -q -y -p "$PWD/.tools/python$1" --override-channels -c conda-forge "$2" >&2
+}
+
 case ${1:-} in
     main)
-        try 'sys.version_info >= (3, 11)' python3 python
+        try 'sys.version_info >= (3, 11)' "${MAIN_PYTHON:-python3}" python3 python
         for version in 3.11 3.12 3.13 3.14 3.15; do try_version $version; done
         echo "found no CPython 3.11 or newer with the venv module" >&2
+        ;;
+    optimized)
+        optimized="'--enable-optimizations' in sysconfig.get_config_var('CONFIG_ARGS')"
+        try "$optimized" "$(sh scripts/find_python.sh main)" "$PWD/.tools/python3.11/bin/python"
+        install 3.11 python=3.11 && try True "$PWD/.tools/python3.11/bin/python"
+        echo "found no optimized CPython, and could not install one with micromamba" >&2
         ;;
     pypy) exec sh scripts/debian_python.sh pypy ;;
     3.*)
         try_version "$1"
-        if command -v micromamba >/dev/null; then
-            case $1 in *t) package=python-freethreading=${1%t} ;; *) package=python=$1 ;; esac
-            echo "Installing $package into .tools (once; make clean removes it)." >&2
-            micromamba create -q -y -p "$PWD/.tools/python$1" --override-channels -c conda-forge "$package" >&2
-            try_version "$1"
-        fi
+        case $1 in *t) package=python-freethreading=${1%t} ;; *) package=python=$1 ;; esac
+        install "$1" "$package" && try_version "$1"
         [ "$1" != 3.14 ] || exec sh scripts/debian_python.sh cpython
         echo "python$1 is not on PATH, and could not be installed with micromamba" >&2
         ;;
-    *) echo "usage: find_python.sh main|pypy|VERSION" >&2; exit 2 ;;
+    *) echo "usage: find_python.sh main|optimized|pypy|VERSION" >&2; exit 2 ;;
 esac
 exit 69
