@@ -5,7 +5,8 @@ from latency, and then tests its inference.
 
 1. A queue makes calls slow before it makes them late, and it makes all of them slow. So the limit starts when no call
    is fast any more, some are slow, several have missed their deadlines, and concurrency has grown meanwhile. An outage,
-   a long poll or a long tail does not look like that.
+   a long poll or a long tail does not look like that. Nor does a backend that suddenly slows: its first slow calls
+   have had few others ahead of them. Their latency becomes the new baseline.
 2. It starts at the concurrency at which calls last took half as long, and steers like any :class:`RunningLimit`. The
    latency above that of the fastest call counts as time in the queue.
 3. Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a quarter and
@@ -16,7 +17,7 @@ from latency, and then tests its inference.
 
 from __future__ import annotations
 
-from math import frexp, inf
+from math import frexp, inf, ldexp
 from typing import Final
 
 from orbit_net._rpc.overload.limits import MIN_RUNNING, MISSES, Outcome, RunningLimit
@@ -28,6 +29,8 @@ _SLOW: Final = 0.5
 """The share of the time between the baseline and the timeout from which a call is slow."""
 _GROWTH: Final = 1.5
 """The growth of concurrency that suggests a queue. A queue doubles it between slow and late; steady load does not."""
+_JUMP: Final = 2
+"""The growth of the latency per running call from which the backend itself has slowed. A queue keeps it constant."""
 _RECENT: Final = 2
 """Latencies for which the highest concurrency is kept. In a burst, any one call may have started first."""
 _TRIVIAL: Final = 0.05
@@ -118,11 +121,23 @@ class AdaptiveLimit(RunningLimit):
         _, concurrency = max(faster, default=(0.0, inf))
         return concurrency
 
+    def _has_jumped(self, latency: float, concurrency: int) -> bool:
+        """Return whether a call was much slower than the calls ahead of it can explain, by Little's law."""
+        if self._has_helped:  # there is a queue, and the next try of a limit needs the notes of faster times
+            return False
+        _, power = frexp(latency / _GROWTH)
+        per_call = [ldexp(1, one) / fewer for one, (_, fewer) in self._by_latency.items() if one < power]
+        return latency / concurrency > _JUMP * max(per_call, default=inf)
+
     def _infer_queue(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
         if call.waited <= _SLOW * call.timeout:
             self._has_slowed = False
             self._misses = 0
             self._failing_since = now
+        elif not call.is_cancelled and self._has_jumped(latency, concurrency):
+            self._baseline = latency  # the next fast call undoes this
+            self._by_latency.clear()
+            self._has_slowed = False
         elif not call.is_miss:
             self._has_slowed = True
         elif self._has_slowed or (self._has_helped and now - self._failing_since > _RETRY * latency):

@@ -155,3 +155,17 @@ def test_bursts_to_an_unlimited_backend_get_no_limit(seed):
     random = Random(seed)
     times = [burst * 1.5 + call / 10_000 for burst in range(20) for call in range(200)]
     assert rejections(limit_calls(times, lambda _: random.uniform(0.3, 1.2), 1_000, 1)) == []
+
+
+@seeds
+@pytest.mark.parametrize(
+    ("rate", "fastest", "slowest", "timeout"),
+    [(100, 0.3, 0.55, 0.5), (100, 0.3, 0.51, 0.5), (30, 1.3, 2.05, 2), (60, 0.95, 1.01, 1), (60, 0.6, 1.1, 1)],
+)
+def test_unlimited_backend_that_slows_to_about_the_timeout_gets_no_limit(seed, rate, fastest, slowest, timeout):
+    random = Random(seed)
+
+    def duration(now):
+        return 0.02 if now < 1 else random.uniform(fastest, slowest)
+
+    assert rejections(limit_calls(arrivals(random, rate, 20), duration, 1_000, timeout)) == []
