@@ -200,7 +200,8 @@ class Harness(Service):
 
     async def perform(self, sent, script):
         script = Script(*script)
-        self._expect(sent)
+        if not (script.wait and script.slices):  # only a call that computes after an await may be spaced
+            self._expect(sent)
         self.compute(script.first)
         if script.wait:
             latest = self.idle() + script.wait

@@ -5,9 +5,10 @@
 
 While the loop is busy, a callback runs once in each of its passes. It renews the allowance, and wakes the tasks of the
 next round. It stops once the allowance is full and no work waits, so an idle loop has no task, timer or callback.
+Only while all waiting work is of booked methods does a task sleep in its place.
 
 Every point in time comes from the loop's clock, which also holds the deadlines. The stopwatch only measures the length
-of steps and passes, because some loops update their clock just once per pass. Nothing ever waits for either.
+of steps and passes, because some loops update their clock just once per pass.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from contextlib import suppress
 from contextvars import Context
 from math import inf
 from typing import TYPE_CHECKING, Final
+
+import anyio
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
@@ -51,7 +54,6 @@ class Pacer(StartQueue):
     Attributes:
         shed: The number of calls that were refused, or that expired in a queue.
         spent: The seconds of all timed steps in this pass.
-        deferred: The part of ``spent`` in which calls have computed after an await, each for the first time.
         ready_since: The earliest stopwatch time from which the running task can have been ready, or infinity unless the
             loop is busy. That is two passes ago: one pass notices a timer or a socket, and the next runs the task.
         is_counting: Whether the callback for the next pass is scheduled.
@@ -63,13 +65,14 @@ class Pacer(StartQueue):
         super().__init__()
         self.backend = backend
         self.shed = 0
-        self.spent = self.deferred = 0.0
+        self.spent = 0.0
         self.ready_since = inf
         self.is_counting = False
         self.running_limits: BoundedDict[str, dict[Kind, RunningLimit]] = BoundedDict(MAX_KINDS)
         self.thread_limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._pass_began = self._last_pass_began = 0.0
         self._woken = 0
+        self._sleeper: object = None
         self._is_deferred = False
         self._shed_at = -inf
         self._shed_log = LogRateLimiter(OUTAGE)
@@ -130,19 +133,46 @@ class Pacer(StartQueue):
 
     def _end_of_pass(self) -> None:
         now = stopwatch.now()
-        seconds = now - self._pass_began
-        self.end_pass(seconds, self.deferred)
-        self.is_counting = bool(self.waiting) or self.spent > BUSY or self.allowance < BUDGET
+        self.end_pass(now - self._pass_began)
+        is_all_booked = self._begin_round()
+        is_busy = self.spent > BUSY or self.allowance < BUDGET
+        self.is_counting = is_busy or (bool(self.waiting) and not is_all_booked)
         self.ready_since = self._last_pass_began if self.is_counting else inf
         self._last_pass_began, self._pass_began = self._pass_began, now
-        self.spent = self.deferred = 0.0
-        # trio runs a pass in either direction, so the tasks of the last round may be still to come. They get one pass.
-        self._is_deferred = self._woken > 0 and not self._is_deferred
-        if self.waiting and self.allowance > 0 and not self._is_deferred:
-            for ticket in self.next_round(self.backend.clock()):
-                self._wake(ticket)
+        self.spent = 0.0
         if self.is_counting:
             self._schedule()
+        elif self.waiting and self._sleeper is None:
+            self._sleeper = Context().run(self.backend.spawn, self._sleep_while_booked)
+
+    def _begin_round(self) -> bool:
+        """Wake the tasks of the next round, if one is due. Return True if all that wait are of booked methods."""
+        now = self.backend.clock()
+        if self.booked:
+            self.booked = {name for name in self.booked if self.opens_at(name) > now}
+        # trio runs a pass in either direction, so the tasks of the last round may be still to come. They get one pass.
+        self._is_deferred = self._woken > 0 and not self._is_deferred
+        if not self.waiting or self.allowance <= 0 or self._is_deferred:
+            return False
+        for ticket in self.next_round(now):
+            self._wake(ticket)
+        return not self._woken
+
+    async def _sleep_while_booked(self) -> None:
+        """Begin a round when a method opens. That may be early, since a call that ends returns its booking."""
+        try:
+            soon = self.backend.clock() + BUDGET
+            await anyio.sleep_until(min([soon, *map(self.opens_at, self.booked)]))
+        finally:
+            self._sleeper = None
+            if not self.is_counting:
+                self.count_passes()
+
+    def begin_round_early(self) -> None:
+        """Begin a round now, because a booked call has computed. At the end of the pass it would be a pass later."""
+        if self.waiting and self.allowance > 0 and not self._woken:
+            for ticket in self.next_round(self.backend.clock()):
+                self._wake(ticket)
 
     def _wake(self, ticket: Ticket) -> None:
         wakeup, ticket.wakeup = ticket.wakeup, None

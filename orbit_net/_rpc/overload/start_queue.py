@@ -4,20 +4,11 @@ An event loop runs everything that is ready in one pass, while a ping, a Raft he
 If 100 handlers of 20 ms start in one pass, the node is silent for 2 s. So user code spends an *allowance* of time,
 which each pass of the loop renews. Work that finds it used up takes a ticket, and a later *round* lets it run.
 
-Only passes renew the allowance, never a timer. Work therefore does not wait while the loop is idle, and a frozen
-clock stops nothing.
+Only passes renew the allowance, never a timer. Work therefore does not wait for it while the loop is idle, and a
+frozen clock stops nothing.
 
-The allowance covers a call up to its first await, which is not enough for this handler::
-
-    async def render(self, request):
-        rows = await database.fetch(request.query)
-        return build_report(rows)  # 20 ms
-
-Its start is cheap, so the calls that arrived during one long pass would all start together, and make the next pass
-longer still. So once such *deferred* work has stalled a pass, each round starts just one call, or more if other tasks
-make the passes long. That goes on while calls queue. If the await is short, the first calls resume before many others
-have started, and set the pace. If it is long, the loop is idle meanwhile, all of them start, and only a
-:class:`~orbit_net._rpc.overload.limits.RunningLimit` helps.
+The allowance covers a call up to its first await. A method that computes after that can be *booked*: see
+:mod:`.spacing`. Rounds then pass over its tickets.
 
 Any order but the loop's own delays some call. Two shares bound that delay:
 
@@ -32,11 +23,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import IntEnum
 from itertools import zip_longest
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._rpc.burst import BUDGET
 from orbit_net._rpc.overload.limits import Kind, Outcome, WaitLimit, has_timed_out
+from orbit_net._rpc.overload.spacing import Spacing
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,8 +48,6 @@ _SHARE_OF_LOOP: Final = 2
 """Seconds that queued work earns for each second that other tasks have run."""
 _SHARE_OF_OLDEST: Final = 2
 """Seconds that the oldest work gets for each second in which connections take turns."""
-_STALL: Final = 0.1
-"""Seconds of deferred work in one pass that count as a stall. A health check needs three passes."""
 _PER_WAKEUP: Final = 0.0002
 """Seconds of other tasks for which a round may try one more ticket. A vain try costs a tenth of that."""
 
@@ -144,11 +135,15 @@ class StartQueue:
 
     Attributes:
         waiting: The tickets of all lanes, the oldest first.
+        spacings: The bookings of the methods that compute after an await.
+        booked: Those of them whose new calls must not start yet.
         allowance: The seconds of queued and starting work that may still run in this pass. The driver subtracts them.
     """
 
     def __init__(self) -> None:
         self.waiting: dict[Ticket, None] = {}
+        self.spacings: BoundedDict[str, Spacing] = BoundedDict(MAX_KINDS)
+        self.booked: set[str] = set()
         self.allowance = self._granted = BUDGET
         self._lanes = [_LaneQueue() for _ in Lane]
         self._limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
@@ -162,12 +157,10 @@ class StartQueue:
         self._is_spent = False
         """Whether the present round has used up the allowance."""
         self._others = 0.0
-        self._ramp: int | None = None
-        """After a stall, the most new calls that the next round may start."""
 
     def is_open(self) -> bool:
         """Return whether work may start without a ticket."""
-        return self.allowance > 0 and not self.waiting
+        return self.allowance > 0 and not self.waiting and not self.booked
 
     def delay(self, now: float, lane: Lane | None = None) -> float:
         """Return how long the oldest work has waited, in one lane or in all."""
@@ -215,21 +208,38 @@ class StartQueue:
         if not self.waiting:
             self._limits.clear()
 
+    # --- bookings ---
+
+    def book(self, method: str, now: float, real_now: float) -> float:
+        """Book the time that a starting call of a method in ``spacings`` will compute for. Return its seconds."""
+        spacing = self.spacings[method]
+        seconds = spacing.book(now, real_now)
+        if seconds and spacing.opens_at > now:
+            self.booked.add(method)
+        if self.waiting:
+            self._lanes[self._lane].charge(min(seconds, _MAX_ALLOWANCE))
+        return seconds
+
+    def settle(self, method: str, now: float, real_now: float, booked: float, computed: float | None) -> None:
+        """Settle the booking of a call, as in :meth:`Spacing.settle`. That creates or removes its method's spacing."""
+        spacing = self.spacings.get(method) or Spacing(now, real_now)
+        spacing.settle(now, booked, computed)
+        if spacing.is_needed:
+            self.spacings[method] = spacing
+        else:
+            self.spacings.pop(method, None)
+
+    def opens_at(self, method: str) -> float:
+        """Return the time from which a new call of a method may start."""
+        spacing = self.spacings.get(method)
+        return -inf if spacing is None else spacing.opens_at
+
     # --- passes and rounds ---
 
-    def end_pass(self, seconds: float, deferred: float) -> None:
-        """Renew the allowance after a pass of the event loop. ``deferred`` of its ``seconds`` were deferred work."""
+    def end_pass(self, seconds: float) -> None:
+        """Renew the allowance after a pass of the event loop that took ``seconds``."""
         used = self._granted - self.allowance
         self._is_spent = self._is_spent or self.allowance <= 0
-        # Once the loop has stalled, deferred work gets no more of a pass than the allowance would give it.
-        share = max(BUDGET, _SHARE_OF_LOOP * (seconds - used - deferred))
-        if deferred > (_STALL if self._ramp is None else min(share, _STALL)):
-            self._ramp = 1
-            seconds -= deferred
-            if not self.waiting:
-                self.allowance -= deferred  # so that the calls that have arrived meanwhile queue
-        elif not self.waiting and self.allowance >= BUDGET - _PER_PASS:
-            self._ramp = None
         self._others = max(0.0, seconds - used)
         earned = min(max(_PER_PASS, _SHARE_OF_LOOP * self._others), _MAX_ALLOWANCE)
         most = BUDGET
@@ -243,21 +253,31 @@ class StartQueue:
         self._plan_tries()
         self._round_at = now
         self._round = (self._round + 1) % len(_ROUNDS)
-        self._lane = next(lane for lane in (_ROUNDS[self._round], *Lane) if self._lanes[lane].tickets)
-        chosen, tries = [], self._tries[self._lane]
-        if self._ramp is not None and self._lane is not Lane.STARTED:
-            if self._others > _PER_PASS:
-                tries = min(tries, self._ramp)
-                self._ramp += 1
-            else:  # short passes come often enough
-                tries = 1
-        for ticket in self._lanes[self._lane].in_order():
+        for lane in dict.fromkeys((_ROUNDS[self._round], *Lane)):
+            if self._lanes[lane].tickets and (chosen := self._choose(lane, now)):
+                self._lane = lane
+                return chosen
+        return []
+
+    def _choose(self, lane: Lane, now: float) -> list[Ticket]:
+        chosen, tries = [], self._tries[lane]
+        room: dict[str, float] = {}
+        for ticket in self._lanes[lane].in_order():
             if ticket.wakeup is None:  # its task has been woken, and has not run yet
                 continue
-            chosen.append(ticket)
-            tries -= not self.is_overdue(ticket, now)
-            if not tries:
-                break
+            if self.is_overdue(ticket, now):
+                chosen.append(ticket)
+                continue
+            method, _ = ticket.kind
+            if method not in room:
+                spacing = self.spacings.get(method)
+                room[method] = inf if spacing is None or lane is Lane.STARTED else spacing.room(now)
+            if room[method]:
+                room[method] -= 1
+                chosen.append(ticket)
+                tries -= 1
+                if not tries:
+                    break
         return chosen
 
     def _plan_tries(self) -> None:

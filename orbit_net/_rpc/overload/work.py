@@ -7,6 +7,7 @@ says so: holding them back would change which of a handler's own timeouts fire, 
 from __future__ import annotations
 
 import operator
+import sys
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,7 +38,18 @@ class Work(Steps):
         limit: The limit that counts the call, if any.
     """
 
-    __slots__ = ("_ended", "_has_computed", "_is_paced", "_name", "_pacer", "began", "blocked", "lag", "limit")
+    __slots__ = (
+        "_booked",
+        "_ended",
+        "_has_computed",
+        "_is_paced",
+        "_name",
+        "_pacer",
+        "began",
+        "blocked",
+        "lag",
+        "limit",
+    )
 
     def __init__(
         self,
@@ -55,6 +67,7 @@ class Work(Steps):
         self._ended = 0.0  # the end of the last step
         self._is_paced = True  # the next step has passed the pacer
         self._has_computed = False  # after an await
+        self._booked: float | None = None
         self.limit: RunningLimit | None = None
 
     # --- steps ---
@@ -64,12 +77,15 @@ class Work(Steps):
         clock = stopwatch.now
         self.began = clock()
         self._begin()  # not through super(), which would add a frame to every step
+        has_ended = True
         try:
-            return self._run(self.work.send, value)
+            awaited = self._run(self.work.send, value)
+            has_ended = False
+            return awaited
         finally:
             del value
             self._end()
-            self._charge(clock())
+            self._charge(clock(), has_ended)
 
     __next__ = send
 
@@ -77,25 +93,34 @@ class Work(Steps):
         """Raise an exception inside the coroutine, and run it for one step."""
         clock = stopwatch.now
         self.began = clock()
+        has_ended = True
         try:
-            return super().throw(*error)
+            awaited = super().throw(*error)
+            has_ended = False
+            return awaited
         finally:
             del error
-            self._charge(clock())
+            self._charge(clock(), has_ended)
 
-    def _charge(self, now: float) -> None:
+    def _charge(self, now: float, has_ended: bool) -> None:
         pacer = self._pacer
         began, self.began = self.began, inf
         seconds = now - began
         if self._is_paced:
             self._is_paced = False
             pacer.allowance -= seconds
+            if self._booked is not None:  # the step was held back after an await
+                self._note_step(seconds)
+            elif not has_ended and self._name in pacer.spacings:
+                self._booked = pacer.book(self._name, pacer.backend.clock(), now)
         elif seconds > _COMPUTING:
             # The loop does not say when a task became ready, so take the earliest time at which it can have.
             self.lag += max(0.0, began - max(self._ended, pacer.ready_since))
-            if not self._has_computed:
-                self._has_computed = True
-                pacer.deferred += seconds
+            self._note_step(seconds)
+        if has_ended and self._booked is not None and not self._has_computed:
+            # The step's exception is still in flight. A call that was cancelled or has failed says nothing about cost.
+            has_returned = isinstance(sys.exception(), StopIteration)
+            self._settle(0.0 if has_returned else None)
         self._ended = now
         pacer.spent += seconds
         if pacer.spent > BUSY and not pacer.is_counting:
@@ -103,6 +128,24 @@ class Work(Steps):
         if seconds > _BLOCKING:
             self.blocked += seconds
             pacer.report_blocking(self._name, seconds)
+
+    def _note_step(self, seconds: float) -> None:
+        """Settle the booking at the first step that computes after an await."""
+        if seconds > _COMPUTING and not self._has_computed:
+            self._has_computed = True
+            self._settle(seconds)
+            if self._booked:
+                self._pacer.begin_round_early()
+
+    def _settle(self, computed: float | None) -> None:
+        pacer = self._pacer
+        pacer.settle(self._name, pacer.backend.clock(), stopwatch.now(), self._booked or 0.0, computed)
+
+    def return_booking(self) -> None:
+        """Undo the booking of a call that has to pass the pacer again, so that it does not wait for itself."""
+        if self._booked is not None and not self._has_computed:
+            self._settle(None)
+            self._booked = None
 
     def restart(self) -> None:
         """Count the running step as a start, because the work has passed the pacer again."""

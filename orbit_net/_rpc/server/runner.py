@@ -84,6 +84,8 @@ class HandlerRunner:
         """Pass the pacer again, because the only request came after the handler started. Raises if it is shed."""
         pacer, work = current_pacer(), self._work
         is_shed = False
+        if work is not None:
+            work.return_booking()
         if work is not None and not pacer.is_open():
             self._ticket = await _wait_for_pacer(call, pacer)
             is_shed = self._ticket is None

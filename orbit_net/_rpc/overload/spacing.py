@@ -1,0 +1,106 @@
+"""Spaces the starts of a method that computes after an await. Sans-IO: times are arguments.
+
+The allowance of the start queue covers a call up to its first await, which is not enough for this handler::
+
+    async def render(self, request):
+        rows = await database.fetch(request.query)  # 50 ms
+        return build_report(rows)  # 20 ms
+
+Its start is cheap, and the loop is idle during the await. So a batch of 100 calls would start together, resume
+together, and hold the loop for 2 s. Health checks would fail, and so would timeouts inside the handlers. Under
+overload each such pass would collect a larger batch for the next.
+
+So a starting call *books* the time for which the method's recent calls have computed, and the next one waits while
+more than 30 ms are booked::
+
+    t = 0       Two calls start, and book the loop until 0.04.
+    t = 0.01    The third starts, and so does another every 20 ms.
+    t = 0.05    The first ones resume. From here on the loop is busy, in short passes.
+    t = 2.05    The last call ends, as it would have without spacing.
+
+This is the one place where a call waits although the loop may be idle, and where past calls stand in for future ones.
+It costs little if they are alike, because the call would have waited for their computation anyway. For the other case
+there are four bounds:
+
+- Only calls of the same method wait, and none is refused for it.
+- Only the first computing step counts, so a long computation that yields books one slice.
+- A call that ends without computing returns its booking, and lowers the cost. One outlier does not raise it.
+- If no call has resumed for 0.25 s, as with long polls or a silent supplier, all may start.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+from typing import Final
+
+_AHEAD: Final = 0.03
+"""Seconds of computation that may be booked, and so about the length of a pass. Less would leave the loop idle."""
+_LONGEST_AWAIT: Final = 0.25
+"""Seconds for which calls are spaced although none has resumed: the most that they wait on an idle loop in a row."""
+_SAMPLES: Final = 8
+"""The calls from which the cost is taken. A method that has stopped computing is forgotten after so many."""
+
+
+class Spacing:
+    """The bookings of one method.
+
+    Attributes:
+        cost: The seconds that a call books: the mean of the recent ones, without the longest.
+    """
+
+    def __init__(self, now: float, real_now: float) -> None:
+        self.cost = 0.0
+        self._samples: deque[float] = deque(maxlen=_SAMPLES)
+        self._booked_until = -inf
+        self._progress_at = now
+        """The time at which a call last resumed, or else at which the bookings began."""
+        self._created_at = now, real_now
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether any recent call has computed."""
+        return any(self._samples)
+
+    @property
+    def opens_at(self) -> float:
+        """The time from which the next call may start."""
+        return min(self._booked_until - _AHEAD, self._progress_at + _LONGEST_AWAIT)
+
+    def room(self, now: float) -> float:
+        """Return how many calls may start now, which may be infinitely many."""
+        if now < self.opens_at:
+            return 0
+        free = now + _AHEAD - max(self._booked_until, now)
+        has_given_up = self._booked_until > now >= self._progress_at + _LONGEST_AWAIT
+        if has_given_up or not self.cost:
+            return inf
+        return 1 + max(0.0, free) // self.cost
+
+    def book(self, now: float, real_now: float) -> float:
+        """Book the time of a starting call, and return its seconds. ``real_now`` is the time of the stopwatch."""
+        if not self._is_clock_running(now, real_now):
+            return 0.0
+        if self._booked_until <= now:
+            self._booked_until = self._progress_at = now
+        self._booked_until += self.cost
+        return self.cost
+
+    def settle(self, now: float, booked: float, computed: float | None) -> None:
+        """Record the seconds that a call has first ``computed`` after an await, and return the rest of its booking.
+
+        They are 0 if it has returned without computing, and None if it was cut short.
+        """
+        self._booked_until -= max(0.0, booked - (computed or 0.0))
+        if computed is None:
+            return
+        self._progress_at = now
+        samples = self._samples
+        samples.append(computed)
+        self.cost = (sum(samples) - max(samples)) / max(1, len(samples) - 1)
+
+    def _is_clock_running(self, now: float, real_now: float) -> bool:
+        """Return whether the loop's clock has followed the stopwatch. A wait on a frozen one would never end."""
+        created_at, real_created_at = self._created_at
+        real_age = real_now - real_created_at
+        return abs(now - created_at - real_age) < real_age / 2
