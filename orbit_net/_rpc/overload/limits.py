@@ -22,7 +22,6 @@ from __future__ import annotations
 
 from collections import Counter
 from math import frexp, inf
-from operator import attrgetter
 from sys import float_info
 from typing import Final, NamedTuple, TypeAlias
 
@@ -167,12 +166,12 @@ class RunningLimit:
 
     Attributes:
         limit: The present limit.
-        timeout: That of the calls whose misses have started the limit.
     """
 
     def __init__(self) -> None:
         self.limit = inf
-        self.timeout = inf
+        self._timeout = inf
+        """That of the calls whose misses have started the limit."""
         self._wait = WaitLimit()
         self._running: dict[object, tuple[float, object]] = {}
         """The start time and the connection of each counted call, the oldest first."""
@@ -181,16 +180,11 @@ class RunningLimit:
         self._completed = 0
         """The calls that have run to their end since the first miss."""
 
-    @property
-    def is_active(self) -> bool:
-        """Whether the number of calls is limited."""
-        return self.limit < inf
-
     def admit(self, call: object, source: object, now: float) -> bool:
         """Count a starting ``call`` of the connection ``source`` until :meth:`release`, or return False to shed it."""
-        if self.is_active:
-            self._release_hanging(now - _MEMORY * self.timeout)
-            if now - self._needed_at > _CALM * self.timeout:
+        if self.limit < inf:
+            self._release_hanging(now - _MEMORY * self._timeout)
+            if now - self._needed_at > _CALM * self._timeout:
                 self._lift()
         if len(self._running) >= self.limit and not self._is_within_share(source):
             self._needed_at = self._refused_at = now
@@ -210,7 +204,7 @@ class RunningLimit:
 
     def record(self, now: float, call: Outcome, waited_to_start: float = 0.0) -> None:
         """Adapt to a call that has ended. Its ``waited`` is the time in queues after its start."""
-        if self.is_active:
+        if self.limit < inf:
             self._steer(now, call, now - call.elapsed)
         elif call.waited >= QUEUED * call.timeout and now - self._unqueued_at > _MEMORY * call.timeout:
             self._collect_evidence(now, call._replace(waited=call.waited + waited_to_start))
@@ -221,14 +215,6 @@ class RunningLimit:
         A limit would refuse them too, because it cannot know which actors a call is going to use.
         """
         self._unqueued_at = now
-
-    def note_wait(self, now: float, waited: float) -> None:
-        """Record the wait of a call of the same method and another kind. While that is long, this limit stays.
-
-        The backlog of a client comes and goes, and with it the calls that have little of their timeout left.
-        """
-        if waited >= QUEUED * self.timeout:
-            self._needed_at = now
 
     def _collect_evidence(self, now: float, call: Outcome) -> None:
         self._wait.record(now, call)
@@ -243,7 +229,7 @@ class RunningLimit:
 
     def _impose(self, now: float, limit: float, timeout: float) -> None:
         self.limit = max(MIN_RUNNING, limit)
-        self.timeout = timeout
+        self._timeout = timeout
         self._limited_at = self._needed_at = now
 
     def _steer(self, now: float, call: Outcome, arrived: float) -> None:
@@ -279,17 +265,3 @@ class RunningLimit:
             if started >= started_before:
                 return
             self.release(call)
-
-
-def limit_for(limits: dict[Kind, RunningLimit], kind: Kind, timeout: float) -> RunningLimit | None:
-    """Return the limit that counts a call, given the ``limits`` of its method.
-
-    That is the limit of its own kind or, while that is not active, the next active one of more patient calls. A queue
-    that makes those miss is too long for this call too. And it may well be one of them: a call that has waited in its
-    client for a free stream arrives with only the rest of its timeout.
-    """
-    own = limits.get(kind)
-    if own is not None and own.is_active:
-        return own
-    more_patient = [limit for limit in limits.values() if limit.is_active and limit.timeout > timeout]
-    return min(more_patient, key=attrgetter("timeout"), default=own)

@@ -57,7 +57,7 @@ class Pacer(StartQueue):
         ready_since: The earliest stopwatch time from which the running task can have been ready, or infinity unless the
             loop is busy. That is two passes ago: one pass notices a timer or a socket, and the next runs the task.
         is_counting: Whether the callback for the next pass is scheduled.
-        running_limits: By method and kind, the limits of the calls that have queued after their start.
+        running_limits: The limits of the calls that have queued after their start.
         thread_limits: The limits of the calls that wait for a handler thread.
     """
 
@@ -68,7 +68,7 @@ class Pacer(StartQueue):
         self.spent = 0.0
         self.ready_since = inf
         self.is_counting = False
-        self.running_limits: BoundedDict[str, dict[Kind, RunningLimit]] = BoundedDict(MAX_KINDS)
+        self.running_limits: BoundedDict[Kind, RunningLimit] = BoundedDict(MAX_KINDS)
         self.thread_limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._pass_began = self._last_pass_began = 0.0
         self._woken = 0

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.deadline import Steps
-from orbit_net._rpc.overload.limits import QUEUED, Outcome, RunningLimit, kind_of, limit_for
+from orbit_net._rpc.overload.limits import QUEUED, Outcome, RunningLimit, kind_of
 from orbit_net._rpc.overload.pacer import BUSY
 
 if TYPE_CHECKING:
@@ -156,8 +156,7 @@ class Work(Steps):
     def admit(self, timeout: float, source: object) -> bool:
         """Return whether this call of the connection ``source`` may run. Needed only if the pacer has any limits."""
         pacer = self._pacer
-        limits = pacer.running_limits.get(self._name)
-        limit = None if limits is None else limit_for(limits, kind_of(self._name, timeout), timeout)
+        limit = pacer.running_limits.get(kind_of(self._name, timeout))
         if limit is None or limit.admit(self, source, pacer.backend.clock()):
             self.limit = limit
             return True
@@ -191,19 +190,11 @@ class Work(Steps):
             pacer.record(ticket, now, Outcome(elapsed, waited_to_start, timeout, is_cancelled))
         outcome = Outcome(elapsed, min(elapsed, self.lag + (nested or 0.0)), timeout, is_cancelled)
         kind = kind_of(self._name, timeout)
-        limits = pacer.running_limits.get(self._name, {})
-        limit = limits.get(kind)
-        if self.limit is not None and self.limit is not limit and self.limit.is_active:
-            # It ran under the limit of more patient calls. That learns from its wait, but not from its deadline.
-            self.limit.record(now, outcome._replace(timeout=self.limit.timeout))
-        for other in limits.values():
-            if other is not limit:
-                other.note_wait(now, outcome.waited)
+        limit = pacer.running_limits.get(kind)
         if limit is None:
             if outcome.waited < QUEUED * timeout:
                 return
-            limit = limits[kind] = RunningLimit()
-            pacer.running_limits[self._name] = limits
+            limit = pacer.running_limits[kind] = RunningLimit()
         is_unaffected = outcome.waited + waited_to_start < QUEUED * timeout and not outcome.is_near_miss
         if nested is not None and is_unaffected:
             limit.note_unqueued(now)

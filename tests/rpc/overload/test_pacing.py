@@ -351,22 +351,19 @@ async def test_goodput_holds_if_calls_spend_their_timeout_waiting_for_a_stream_o
     assert statuses[Status.OK] > 0.8 * 4 / cost
 
 
-@pytest.mark.parametrize(("connections", "cost", "goodput"), [(4, 0.005, 0.7), (1, 0.02, 0.7), (1, 0.005, 0.55)])
-async def test_goodput_holds_if_handlers_compute_after_a_longer_await(connections, cost, goodput):
-    """The loop is idle during the await, so the calls start in groups, and queue for the loop instead.
-
-    The last case is the hardest: most of the backlog is in the client, so that the timeouts which arrive vary widely.
-    """
+@pytest.mark.parametrize(("connections", "query", "cost"), [(4, 0.05, 0.02), (1, 0.05, 0.02), (1, 0.02, 0.005)])
+async def test_goodput_holds_if_handlers_compute_after_a_longer_await(connections, query, cost):
+    """The last case is the hardest: most of the backlog is in the client, so the timeouts that arrive vary widely."""
 
     async def work():
         compute(0.0003)
-        await anyio.sleep(0.05)
+        await anyio.sleep(query)
         compute(cost)
 
     async with callers(connections, streams=100) as calls:
         turns = cycle(calls)
         statuses = await offer(lambda: next(turns)(work, timeout=1), 2 / cost, 8, warm_up=4)
-    assert statuses[Status.OK] > goodput * 4 / cost
+    assert statuses[Status.OK] > 0.7 * 4 / cost
 
 
 async def test_goodput_holds_if_clients_cancel_before_the_deadline_that_the_server_knows():
