@@ -25,7 +25,8 @@ there are four bounds:
 - Only calls of the same method wait, and none is refused for it.
 - Only the first computing step counts, so a long computation that yields books one slice.
 - A call that ends without computing returns its booking, and lowers the cost. One outlier does not raise it.
-- If no call has resumed for 0.25 s, as with long polls or a silent supplier, all may start.
+- Spacing lasts 0.25 s, and after that only while the method keeps the loop about half busy. So long polls all start
+  soon, and so do the calls of a silent supplier.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ _AHEAD: Final = 0.03
 """Seconds of computation that may be booked, and so about the length of a pass. Less would leave the loop idle."""
 _LONGEST_AWAIT: Final = 0.25
 """Seconds for which calls are spaced although none has resumed: the most that they wait on an idle loop in a row."""
+_EXTENSION: Final = 2
+"""Seconds for which spacing goes on for each second that its calls compute. A loop that is mostly idle needs none."""
 _SAMPLES: Final = 8
 """The calls from which the cost is taken. A method that has stopped computing is forgotten after so many."""
 
@@ -53,8 +56,8 @@ class Spacing:
         self.cost = 0.0
         self._samples: deque[float] = deque(maxlen=_SAMPLES)
         self._booked_until = -inf
-        self._progress_at = now
-        """The time at which a call last resumed, or else at which the bookings began."""
+        self._give_up_at = now
+        """The time from which all calls may start, unless more have computed by then."""
         self._created_at = now, real_now
 
     @property
@@ -65,14 +68,14 @@ class Spacing:
     @property
     def opens_at(self) -> float:
         """The time from which the next call may start."""
-        return min(self._booked_until - _AHEAD, self._progress_at + _LONGEST_AWAIT)
+        return min(self._booked_until - _AHEAD, self._give_up_at)
 
     def room(self, now: float) -> float:
         """Return how many calls may start now, which may be infinitely many."""
         if now < self.opens_at:
             return 0
         free = now + _AHEAD - max(self._booked_until, now)
-        has_given_up = self._booked_until > now >= self._progress_at + _LONGEST_AWAIT
+        has_given_up = self._booked_until > now >= self._give_up_at
         if has_given_up or not self.cost:
             return inf
         return 1 + max(0.0, free) // self.cost
@@ -82,7 +85,8 @@ class Spacing:
         if not self._is_clock_running(now, real_now):
             return 0.0
         if self._booked_until <= now:
-            self._booked_until = self._progress_at = now
+            self._booked_until = now
+            self._give_up_at = now + _LONGEST_AWAIT
         self._booked_until += self.cost
         return self.cost
 
@@ -94,7 +98,7 @@ class Spacing:
         self._booked_until -= max(0.0, booked - (computed or 0.0))
         if computed is None:
             return
-        self._progress_at = now
+        self._give_up_at = min(max(self._give_up_at, now) + _EXTENSION * computed, now + _LONGEST_AWAIT)
         samples = self._samples
         samples.append(computed)
         self.cost = (sum(samples) - max(samples)) / max(1, len(samples) - 1)

@@ -110,6 +110,14 @@ async def test_long_polls_all_start_within_a_quarter_of_a_second():
         assert await spread_of_starts(service, stub, 100) == pytest.approx(0.25, abs=0.001)
 
 
+async def test_polls_that_end_now_and_then_do_not_keep_a_burst_of_new_ones_waiting():
+    async with served() as (service, stub):
+        await warm_up(stub)
+        waits = (0.1 * number for number in range(1, 101))
+        service.query = lambda: anyio.sleep(next(waits))
+        assert await spread_of_starts(service, stub, 100) < 0.5
+
+
 async def test_one_slow_call_spaces_no_others():
     async with served() as (service, stub):
         await warm_up(stub, 1)
