@@ -265,7 +265,8 @@ def test_common_spellings_of_config_values_are_accepted_in_environment_and_files
         (f"{NODE}[raft]\nmax_snapshot = 0x{'f' * 5_000}", {}, "it must be at most"),
         (f"{NODE}[raft]\ntick = {'9' * 400}", {}, "it must be above 0 seconds"),
         (f"{NODE}tags = {'[' * 3_000}{']' * 3_000}", {}, "nested too deeply"),
-        pytest.param(f"{NODE}[node.tags{'.a' * 1_100}]", {}, "node.tags.a is", marks=pytest.mark.slow),
+        # Recent patch releases of tomllib refuse a key with so many parts themselves.
+        pytest.param(f"{NODE}[node.tags{'.a' * 1_100}]", {}, "node.tags.a is|too deeply", marks=pytest.mark.slow),
         (f'{NODE}data = "~a\\u0000"', {}, "it must be the path of a folder"),
         (f"{NODE}raft =\xa0true", {}, "the line contains a no-break space"),
         (f"{NODE}{'x' * 5_000} = 1", {}, "is not known"),
