@@ -138,7 +138,7 @@ def test_unknown_number_of_a_closed_enum_becomes_an_unknown_field(
     generated: Generated, package: str, count: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if count:
-        monkeypatch.setattr("orbit_net._rpc.codec.functions._SMALL", 0)
+        monkeypatch.setattr("orbit_net._rpc.codec.functions.SMALL", 0)
     module, google = generated.module(package), generated.theirs(f"{package}.M")
     codec = Codec()
     for data in (

@@ -10,6 +10,8 @@ from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.public import set_module
+from orbit_net._rpc.codec.meter import current_meter
+from orbit_net._rpc.codec.parsers import report_parser
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError, MessageTypeError
 from orbit_net.status import Status
 
@@ -51,6 +53,7 @@ class MessageCodec:
     """
 
     __content_subtype__ = "proto"
+    _reports_work = True
     _run_serializer: Callable[..., Any] = staticmethod(lambda function, *arguments: function(*arguments))
 
     def encode(self, message: Any, message_type: Any) -> bytes:
@@ -67,6 +70,8 @@ class MessageCodec:
         """Return a new ``message_type`` read from ``data``."""
         try:
             method = getattr(message_type, "FromString", None) or _method(message_type, "from_binary")
+            if current_meter.get() is not None:
+                report_parser(method, message_type, len(data))
             return self._run_serializer(method, data)
         except Exception as error:
             raise DecodeError(f"{len(data)} bytes are not a valid {message_type.__name__}: {error}") from error
@@ -77,6 +82,12 @@ def run_serializer(function: Callable[..., Any], *arguments: Any) -> Any:
     if type(function) in (FunctionType, MethodType) and "google.protobuf.internal.python_message" in sys.modules:
         return _dispatcher()(function, *arguments)
     return function(*arguments)
+
+
+def run_deserializer(function: Callable[[bytes], Any], data: bytes) -> Any:
+    """Like :func:`run_serializer`, for a large message: report the work to the meter first."""
+    report_parser(function, getattr(function, "__self__", None), len(data))
+    return run_serializer(function, data)
 
 
 @cache
@@ -122,6 +133,7 @@ class Codec:
     """
 
     __content_subtype__ = "proto"
+    _reports_work = True
 
     def __init__(self, *, max_elements: int | None = None) -> None:
         if max_elements is not None and max_elements < 1:

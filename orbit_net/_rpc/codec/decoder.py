@@ -12,7 +12,7 @@ from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, is_compilable
+from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, fields_of, is_compilable
 from orbit_net._rpc.codec.oneofs import assignment, has_own_setter
 from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, UNNAMED_BLOCKS, ZERO, Members, write
 
@@ -32,6 +32,10 @@ _WIDE: Final = 32
 """From this many fields on, a decoder copies a dictionary of defaults, and touches only the fields that it reads."""
 _UNUSUAL: Final = 32
 """Extra blocks for what encoders rarely write, and costs much time per byte: a field again, or an empty row."""
+_LONG_RUN: Final = 256
+"""Bytes of packed numbers from which they are reported to the meter. The budget does not count those copied in bulk."""
+_PACKED_BYTES_A_UNIT: Final = 8
+"""A byte of packed numbers becomes up to eight bytes of a list."""
 _SLICED: Final = 1024
 """A shorter element of a list is decoded from a copy of its bytes: CPython allocates each offset above 256."""
 
@@ -50,6 +54,8 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
     local = {field.name: f"found[{field.name!r}]" if wide else f"field_{field.number}" for field in fields}
     with source.block(f"def decode(data, position, end, depth, state, message=None{', last=0' if group else ''}):"):
         _begin(source, counted=counted)
+        if has_hooks(cls):
+            source.line("before_user_code()")
         if counted:
             _weigh(source, blocks_of(fields) - len(fields) // FIELDS_AN_ELEMENT)
         with source.block("if message is None:"):
@@ -124,6 +130,13 @@ def is_plain(cls: Any) -> bool:
     from betterproto2 import Message  # noqa: PLC0415 - slow to import, and not needed for _pb2 classes
 
     return is_compilable(cls) and cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
+
+
+def has_hooks(cls: Any) -> bool:
+    """Return whether creating an instance and setting its fields may run the program's own code."""
+    if not is_plain(cls) or has_own_setter(cls) or cls.__getattribute__ is not object.__getattribute__:
+        return True
+    return any(hasattr(vars(base).get(one.name), "__set__") for base in cls.__mro__ for one in fields_of(cls))
 
 
 def _has_plain_attributes(cls: Any, fields: list[Field]) -> bool:
@@ -441,6 +454,8 @@ _FOLD_MANY = {
 def read_packed(source: Source, kind: Kind, label: str, local: str, *, counted: bool) -> None:
     """Read the values of a packed field; numbers of one byte need no loop."""
     _stop(source)
+    if counted:
+        source.line(f"if size > {_LONG_RUN}: report(size // {_PACKED_BYTES_A_UNIT})")
     if kind.type in FIXED:
         letter, size = FIXED[kind.type]
         with source.block(f"if size % {size}:"):

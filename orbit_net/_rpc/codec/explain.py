@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import math
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.fields import FIXED, LARGEST_FLOAT, RANGES, VARINT, fields_of
+from orbit_net._rpc.codec.meter import report
 from orbit_net._rpc.codec.runtime import Broken, boolean, budget, prefix, sequence, skip, varints, write
 from orbit_net._rpc.codec.times import LONGEST, InvalidTime
 
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
     from betterproto2 import Message
 
     from orbit_net._rpc.codec.fields import Field, Kind
+
+_UNITS_A_FIELD: Final = 8
+"""The walk is this much slower than a decoder."""
 
 
 class _Fault(Exception):
@@ -66,6 +70,7 @@ class _Walk:
         if not depth:
             raise _Fault("nested too deeply", position, path)
         while position < end:
+            report(_UNITS_A_FIELD)
             start = position
             tag, position = self._tag(position, end, path)
             if tag < 8:

@@ -10,6 +10,7 @@ from orbit_net._rpc.codec.compilation import counting_decoder_of, decoder_of, en
 from orbit_net._rpc.codec.explain import explain_bytes, explain_message
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError, SerializeError
 from orbit_net._rpc.codec.fields import is_compilable
+from orbit_net._rpc.codec.meter import SMALL, current_meter, metered_budget
 from orbit_net._rpc.codec.runtime import Blocks, TooMany, budget, finish
 from orbit_net.errors import DecodeError, EncodeError
 
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
 
 DEPTH: Final = 101
 """The top-level message plus 100 nested levels, the limit of other protobuf parsers."""
-_SMALL: Final = 32768
-"""Messages up to this many bytes are decoded without counting their elements."""
 
 
 class _Unlocated(Exception):
@@ -41,9 +40,10 @@ def compiled_decoder(cls: Any, limit: int, *, by_memory: bool = False) -> Callab
         return None
     fast = decoder_of(cls)
     elements = int(min(limit, sys.maxsize))
-    small = min(_SMALL, 2 * limit)  # a field takes two bytes at least
+    small = min(SMALL, 2 * limit)  # a field takes two bytes at least
 
-    def counted(data: bytes, state: list[Any]) -> tuple[Any, list[Any]]:
+    def counted(data: bytes) -> tuple[Any, list[Any]]:
+        state = [metered_budget(elements)]
         read = partial(counting_decoder_of(cls), data, 0, len(data), DEPTH)
         if by_memory:
             blocks = Blocks(len(data), elements)
@@ -71,7 +71,7 @@ def compiled_decoder(cls: Any, limit: int, *, by_memory: bool = False) -> Callab
                 message = fast(data, 0, size, DEPTH, state)
             else:
                 # Only input this long pays for the counting; the decoder of everyday messages does none.
-                message, state = counted(data, state)
+                message, state = counted(data)
         except Exception as error:
             raise _decode_error(data, cls, error, limit) from error
         if len(state) > 1 and finish(state):
@@ -93,7 +93,10 @@ def parse(cls: Any, data: bytes, into: Any = None) -> Any:
     """Return the message in ``data``, or merge it ``into`` one; for its own methods, with no limit on elements."""
     if data.__class__ is not bytes:
         data = bytes(memoryview(data))
-    decode, state = decoder_of(cls), [budget()]
+    decode = decoder_of(cls)
+    state: list[Any] = [budget()]
+    if len(data) > SMALL and current_meter.get() is not None:
+        decode, state = counting_decoder_of(cls), [metered_budget(sys.maxsize)]
     try:
         message = decode(data, 0, len(data), DEPTH, state, into)
     except Exception as error:

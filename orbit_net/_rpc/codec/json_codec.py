@@ -18,6 +18,7 @@ from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
 from orbit_net._rpc.codec.json_reader import from_loaded, load_json
 from orbit_net._rpc.codec.json_values import blocks_left, elements_left, weigh
 from orbit_net._rpc.codec.json_writer import dict_writer
+from orbit_net._rpc.codec.meter import SMALL, current_meter, report
 from orbit_net._rpc.codec.runtime import Blocks
 from orbit_net.errors import DecodeError, MessageTypeError
 from orbit_net.status import Status
@@ -50,6 +51,7 @@ class WebJsonCodec:
     """
 
     __content_subtype__ = "json"
+    _reports_work = True
 
     def __init__(
         self,
@@ -90,6 +92,8 @@ class WebJsonCodec:
         hand, and their errors must not look like failures of the server.
         """
         limit = self._max_elements
+        if len(data) > SMALL and current_meter.get() is not None:
+            report(_count(data))  # the parser is in C, and cannot report as it goes
         if len(data) <= limit:
             return self._decode(data, message_type, amend)
         try:
@@ -138,6 +142,7 @@ class JsonCodec:
     """
 
     __content_subtype__ = "json"
+    _reports_work = True
 
     def __init__(self, *, max_elements: int | None = None) -> None:
         whole("max_elements", max_elements, 1, optional=True)

@@ -16,6 +16,7 @@ from orbit_net._rpc.codec.failures import UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import SCALAR_NAMES
 from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
+from orbit_net._rpc.codec.meter import UNITS_A_VALUE, metered
 from orbit_net._rpc.codec.pool import SPECIAL
 
 _SPECIAL: Final = {f"google.protobuf.{name}": name for name in SPECIAL}
@@ -164,7 +165,7 @@ def _set(message: Any, field: Any, value: Any, depth: int, lenient: bool) -> Non
 def _fill_list(target: Any, field: Any, values: Any, depth: int, lenient: bool) -> None:
     if not isinstance(values, (list, tuple)):
         raise unexpected("an array", values)
-    for position, value in enumerate(values):
+    for position, value in enumerate(metered(values, units_each=UNITS_A_VALUE)):
         try:
             if field.message_type is not None:
                 _fill(target.add(), value, depth - 1, lenient)
@@ -177,7 +178,7 @@ def _fill_list(target: Any, field: Any, values: Any, depth: int, lenient: bool) 
 
 def _fill_map(target: Any, entry: Any, values: Mapping[Any, Any], depth: int, lenient: bool) -> None:
     (key_field, field), seen = entry.fields, set()
-    for text, value in values.items():
+    for text, value in metered(values.items(), units_each=UNITS_A_VALUE):
         try:
             seen.add(key := read_key(SCALAR_NAMES[key_field.type], text))
             if field.message_type is not None:

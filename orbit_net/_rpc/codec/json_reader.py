@@ -17,13 +17,14 @@ from betterproto2.casing import safe_snake_case
 from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import compile_function, encoder_of, variant_of
-from orbit_net._rpc.codec.decoder import blocks_of, default_of, is_plain
+from orbit_net._rpc.codec.decoder import blocks_of, default_of, has_hooks, is_plain
 from orbit_net._rpc.codec.failures import JsonSyntaxError, ParseError, UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
 from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.functions import DEPTH
 from orbit_net._rpc.codec.json_foreign import is_special, read_foreign
 from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
+from orbit_net._rpc.codec.meter import BATCH, SMALL, UNITS_A_VALUE, current_meter, metered
 from orbit_net._rpc.codec.oneofs import assignment
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
 from orbit_net._rpc.codec.runtime import UNNAMED_BLOCKS, Members
@@ -35,11 +36,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._rpc.codec.fields import Field, Kind
+    from orbit_net._rpc.codec.meter import Meter
 
     Read = Callable[[Any, int], Any]
 
 
 _NEGATIVE_ZERO: Final = re.compile(r"-0(?![\d.eE])")
+_UNITS_AN_OBJECT: Final = 4
+"""The work of parsing one JSON object, for the meter."""
 
 
 class _Options(NamedTuple):
@@ -75,7 +79,10 @@ def load_json(cls: Any, text: str | bytes) -> Any:
     try:
         if not isinstance(text, str):
             text = text.decode(json.detect_encoding(text))
-        return (_SIGNED_DECODER if "-0" in text and _NEGATIVE_ZERO.search(text) else _DECODER).decode(text)
+        is_signed = "-0" in text and _NEGATIVE_ZERO.search(text) is not None
+        if len(text) > SMALL and (meter := current_meter.get()) is not None:
+            return _new_decoder(partial(_metered_unique, meter), is_signed=is_signed).decode(text)
+        return (_SIGNED_DECODER if is_signed else _DECODER).decode(text)
     except json.JSONDecodeError as error:
         raise JsonSyntaxError(f"{cls.__name__}: invalid JSON: {error.msg}", error.doc, error.pos) from None
     except ValueError as error:
@@ -93,16 +100,26 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
+def _metered_unique(meter: Meter, pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    meter.add(_UNITS_AN_OBJECT)
+    return _unique(pairs)
+
+
 def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} must be quoted in JSON")
 
 
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=_reject_constant)
-_SIGNED_DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_unique,
-    parse_constant=_reject_constant,
-    parse_int=lambda text: -0.0 if text == "-0" else int(text),
-)
+def _signed_integer(text: str) -> float:
+    return -0.0 if text == "-0" else int(text)
+
+
+def _new_decoder(make_object: Callable[[list[tuple[str, Any]]], Any], *, is_signed: bool) -> json.JSONDecoder:
+    parse_int = _signed_integer if is_signed else None
+    return json.JSONDecoder(object_pairs_hook=make_object, parse_constant=_reject_constant, parse_int=parse_int)
+
+
+_DECODER: Final = _new_decoder(_unique, is_signed=False)
+_SIGNED_DECODER: Final = _new_decoder(_unique, is_signed=True)
 """Slower, for the rare text with ``-0``: C++ and Go write a negative zero so, and an int has no sign for it."""
 
 
@@ -174,6 +191,8 @@ def _compile(cls: Any, options: _Options) -> Read:
         inf=math.inf,
     )
     with source.block("def from_dict(found, depth):"):
+        if has_hooks(cls):
+            source.line("before_user_code()")
         source.lines("if depth <= 0: raise Invalid('nested too deeply')", "unknown = b''")
         with source.block("if type(found) is not dict or not KEYS.issuperset(found):"):
             source.line("found, unknown = normalize(found, depth)")
@@ -289,7 +308,7 @@ def _read_list(item: Read, python: bool, values: Any, depth: int) -> list[Any]:
         raise unexpected("an array", values)
     out = []
     try:
-        for value in values:
+        for value in values if python or len(values) < BATCH else metered(values, units_each=UNITS_A_VALUE):
             out.append(item(value, depth))  # noqa: PERF401 - the length of `out` is the index of a failure
     except Invalid as error:
         error.within(f"[{len(out)}]")
@@ -301,7 +320,7 @@ def _read_map(key_type: str, item: Read, values: Any, depth: int) -> dict[Any, A
     if not isinstance(values, Mapping):
         raise unexpected("an object", values)
     out = {}
-    for key, value in values.items():
+    for key, value in values.items() if len(values) < BATCH else metered(values.items(), units_each=UNITS_A_VALUE):
         try:
             out[read_key(key_type, key)] = item(value, depth)
         except Invalid as error:

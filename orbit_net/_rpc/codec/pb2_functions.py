@@ -5,6 +5,7 @@ An exception means that protobuf's own code must convert the message.
 
 from __future__ import annotations
 
+import sys
 import weakref
 from functools import lru_cache, partial
 from importlib import import_module
@@ -12,8 +13,9 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from orbit_net._rpc.codec.compilation import bind_later, compile_function
+from orbit_net._rpc.codec.meter import metered_budget
 from orbit_net._rpc.codec.pb2_source import fields_of, write_decoder, write_encoder
-from orbit_net._rpc.codec.runtime import Broken, budget, prefix
+from orbit_net._rpc.codec.runtime import Broken, prefix
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:
@@ -36,6 +38,8 @@ _BYPASSED: Final = {
     ),
 }
 """The methods that protobuf calls on messages at any depth. Compiled code fails while one of them is patched."""
+_UNITS_A_MESSAGE: Final = 12
+"""The work that is reported to the meter. Only messages are counted, with a few fields each."""
 _CACHED: Final = 1024
 """The size of each cache. The classes cannot keep their functions, since they are not ours to change."""
 
@@ -44,7 +48,7 @@ def parse(cls: Any, data: bytes) -> Any:
     """Return what ``cls.FromString(data)`` returns."""
     _unpatched(cls.MergeFromString)
     decode = _compile(cls, "decode", False)
-    message = decode(data, 0, len(data), _max_depth(), [budget()])
+    message = decode(data, 0, len(data), _max_depth(), [metered_budget(sys.maxsize, units_each=_UNITS_A_MESSAGE)])
     message._listener = _listeners.NullMessageListener()
     return message
 

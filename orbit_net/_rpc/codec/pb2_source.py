@@ -71,6 +71,7 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, methods: dict[s
         _check_methods(source, methods)
         source.lines(
             "if depth <= 0 or message is not None: raise Broken",
+            "for _ in state[0]: break",
             "message = new(Message)",
             "message._fields = fields = {}",
             "message._oneofs = oneofs = {}",

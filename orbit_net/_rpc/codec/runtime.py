@@ -14,6 +14,7 @@ from operator import index
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._rpc.codec.meter import before_user_code, metered_budget, report
 from orbit_net._rpc.codec.times import EPOCH, duration_parts, duration_value, timestamp_parts, timestamp_value
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ __all__ = [
     "Pieces",
     "TooMany",
     "array",
+    "before_user_code",
     "boolean",
     "budget",
     "count",
@@ -49,6 +51,7 @@ __all__ = [
     "pack_varints",
     "pieces",
     "prefix",
+    "report",
     "scatter",
     "sequence",
     "signed32",
@@ -141,7 +144,7 @@ class Blocks(list[Any]):
 
     def __init__(self, size: int, max_elements: int) -> None:
         # The second term admits sparse rows of a wide class.
-        super().__init__([budget(min(size + 10 * max_elements, sys.maxsize))])
+        super().__init__([metered_budget(min(size + 10 * max_elements, sys.maxsize))])
 
 
 class Pieces(list[bytes]):

@@ -36,6 +36,12 @@ _SMALLEST: Final = 64
 _PIECE: Final = 16_384
 """Bytes of input and output per decompression step. zlib copies the input that it does not consume."""
 
+_STEPS: Final = 32
+"""Steps after which other tasks get the event loop: up to 512 KiB, or 3 ms."""
+
+_BEST_RATIO: Final = 1_032
+"""The highest compression that deflate can reach."""
+
 
 def compress(message: bytes, encoding: str) -> bytes:
     """Return ``message`` as a :class:`CompressedMessage`, or unchanged if compression would not shrink it.
@@ -58,7 +64,28 @@ def stored(message: bytes, encoding: str) -> bytes:
 
 
 def decompress(message: bytes, encoding: str | None, accepted: Collection[str], limit: int) -> bytes:
-    """Decompress a received message.
+    """Decompress a received message in one step. :class:`Inflater` describes the arguments and errors."""
+    inflater = Inflater(message, encoding, accepted, limit)
+    while not inflater.advance():
+        pass
+    return inflater.take()
+
+
+def decompress_if_small(
+    message: bytes, encoding: str | None, accepted: Collection[str], limit: int, small: int
+) -> bytes | Inflater:
+    """Return the decompressed bytes if neither they nor ``message`` exceed ``small``, and else a new inflater."""
+    if len(message) <= small:
+        inflater = Inflater(message, encoding, accepted, limit)
+        while inflater.size <= small:
+            if inflater.advance(steps=1) and inflater.size <= small:
+                return inflater.take()
+    # Not the one above: a message that waits for its turn should hold no more than has arrived.
+    return Inflater(message, encoding, accepted, limit)
+
+
+class Inflater:
+    """Decompresses a received message in steps.
 
     Args:
         message: The compressed bytes.
@@ -66,45 +93,72 @@ def decompress(message: bytes, encoding: str | None, accepted: Collection[str], 
         accepted: The encodings that are allowed.
         limit: The maximum decompressed size, enforced while decompressing (CVE-2024-37168).
 
+    Attributes:
+        size: The bytes of output so far.
+
     Raises:
         MessageError: RESOURCE_EXHAUSTED above the limit. INTERNAL for an encoding that is not accepted, or for data
             that is invalid, truncated or followed by more bytes (such as a second gzip member).
     """
-    if encoding not in _WINDOW_BITS or encoding not in accepted:
-        shown = "a grpc-encoding" if encoding is None else f"the grpc-encoding {encoding[:64]!r}"
-        raise MessageError(Status.INTERNAL, f"cannot decompress a message: it uses {shown} that is not accepted")
-    inflater = zlib.decompressobj(_WINDOW_BITS[encoding])
-    try:
-        inflated, rest = _inflate(inflater, message, limit)
-    except zlib.error:
-        # zlib's own message has only an error number.
-        raise MessageError(Status.INTERNAL, f"a compressed message is not in the {encoding} format") from None
-    if not inflater.eof:
-        raise MessageError(Status.INTERNAL, f"a message compressed with {encoding} is truncated")
-    if inflater.unused_data or rest:
-        raise MessageError(Status.INTERNAL, f"a message compressed with {encoding} is followed by other bytes")
-    return inflated
 
+    def __init__(self, message: bytes, encoding: str | None, accepted: Collection[str], limit: int) -> None:
+        if encoding not in _WINDOW_BITS or encoding not in accepted:
+            shown = "a grpc-encoding" if encoding is None else f"the grpc-encoding {encoding[:64]!r}"
+            raise MessageError(Status.INTERNAL, f"cannot decompress a message: it uses {shown} that is not accepted")
+        self.size = 0
+        self._message = message
+        self._encoding = encoding
+        self._limit = limit
+        self._zlib: zlib._Decompress | None = None
+        self._taken = 0
+        self._has_more_output = False
+        self._pieces: list[bytes] = []
 
-def _inflate(inflater: zlib._Decompress, message: bytes, limit: int) -> tuple[bytes, int]:
-    """Return the decompressed bytes, and the number of input bytes left unread."""
-    pieces: list[bytes] = []
-    room = limit
-    taken = 0
-    while taken < len(message) and not inflater.eof:
-        step = message[taken : taken + _PIECE]
-        taken += len(step)
-        full = False
-        while (step or full) and not inflater.eof:
-            piece = inflater.decompress(step, _PIECE)
-            room -= len(piece)
-            if room < 0:
-                text = f"a message is larger than the limit of {limit} bytes after decompression"
-                raise MessageError(Status.RESOURCE_EXHAUSTED, text)
-            pieces.append(piece)
-            step = inflater.unconsumed_tail
-            full = len(piece) == _PIECE  # zlib may have more output, even with all input consumed
-    return b"".join(pieces), len(message) - taken
+    @property
+    def expected_size(self) -> int:
+        """The decompressed size that gzip's trailer claims, or else the largest that is possible."""
+        if self._encoding == "gzip":
+            return min(self._limit, max(len(self._message), int.from_bytes(self._message[-4:], "little")))
+        return min(self._limit, len(self._message) * _BEST_RATIO)
+
+    def advance(self, steps: int = _STEPS) -> bool:
+        """Decompress a part, and return whether the message is complete."""
+        if self._zlib is None:
+            self._zlib = zlib.decompressobj(_WINDOW_BITS[self._encoding])
+        stream = self._zlib
+        for _ in range(steps):
+            if not stream.eof:
+                self._step(stream)
+        if stream.eof and (stream.unused_data or self._taken < len(self._message)):
+            raise self._invalid("is followed by other bytes")
+        return stream.eof
+
+    def take(self) -> bytes:
+        """Return the complete message."""
+        return b"".join(self._pieces)
+
+    def _step(self, stream: zlib._Decompress) -> None:
+        data = stream.unconsumed_tail
+        if not (data or self._has_more_output):
+            data = self._message[self._taken : self._taken + _PIECE]
+            self._taken += len(data)
+            if not data:
+                raise self._invalid("is truncated")
+        try:
+            piece = stream.decompress(data, _PIECE)
+        except zlib.error:
+            # zlib's own message has only an error number.
+            text = f"a compressed message is not in the {self._encoding} format"
+            raise MessageError(Status.INTERNAL, text) from None
+        self.size += len(piece)
+        if self.size > self._limit:
+            text = f"a message is larger than the limit of {self._limit} bytes after decompression"
+            raise MessageError(Status.RESOURCE_EXHAUSTED, text)
+        self._pieces.append(piece)
+        self._has_more_output = len(piece) == _PIECE  # even with all input consumed
+
+    def _invalid(self, fault: str) -> MessageError:
+        return MessageError(Status.INTERNAL, f"a message compressed with {self._encoding} {fault}")
 
 
 def accept_header(accepted: Collection[str]) -> bytes:

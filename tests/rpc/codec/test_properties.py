@@ -152,7 +152,7 @@ def outcome(data, cls, *, count=False):
     """Return the message or the text of the error, by the counting decoder or by the other one."""
     small = 0 if count else len(data)
     try:
-        with mock.patch("orbit_net._rpc.codec.functions._SMALL", small):
+        with mock.patch("orbit_net._rpc.codec.functions.SMALL", small):
             return Codec().decode(data, cls), None
     except DecodeError as error:
         return None, str(error)

@@ -1,0 +1,76 @@
+"""Lets a caller count the work of one decoding, and interrupt it. Decoders report to the meter, if one is set.
+
+Work is counted in *units*: about one field, which takes a quarter of a microsecond and 64 bytes of memory. Counting
+instead of timing makes the points of interruption the same on every machine. :mod:`orbit_net._rpc.reading` sets the
+meter, and only for large messages. Without one, every function here does nothing.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from itertools import chain, islice, repeat
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator
+
+Item = TypeVar("Item")
+
+SMALL: Final = 32_768
+"""Messages of up to this many bytes are decoded in one step, and their work is not counted."""
+UNIT_BYTES: Final = 64
+"""The memory that one unit stands for."""
+UNITS_A_VALUE: Final = 3
+"""The work of converting one parsed JSON value in a list or a map."""
+BATCH: Final = 256
+"""Elements that are reported together, so that counting adds no call per element."""
+
+
+class Meter(Protocol):
+    """The receiver of a decoding's reports. Its methods may block, or raise a :class:`BaseException` to stop it."""
+
+    def add(self, units: int) -> None:
+        """Count work that the decoder is about to do."""
+
+    def before_user_code(self) -> None:
+        """Handle a decoder that is about to run the program's own code, such as a ``__post_init__``."""
+
+
+current_meter: Final[ContextVar[Meter | None]] = ContextVar("orbit_net_meter", default=None)
+
+
+def report(units: int) -> None:
+    """Report work that is about to be done."""
+    if (meter := current_meter.get()) is not None:
+        meter.add(units)
+
+
+def before_user_code() -> None:
+    """Report that the program's own code is about to run. It may rely on the event loop's thread."""
+    if (meter := current_meter.get()) is not None:
+        meter.before_user_code()
+
+
+def metered_budget(elements: int, *, units_each: int = 1) -> Iterator[bool]:
+    """Return a decoder's budget of ``elements``, which reports them as they are taken."""
+    if (meter := current_meter.get()) is None:
+        return repeat(True, elements)
+    return chain.from_iterable(_batches(repeat(True, elements), elements, meter, units_each))
+
+
+def metered(items: Collection[Item], *, units_each: int) -> Iterable[Item]:
+    """Return ``items`` for a loop that works on each."""
+    if (meter := current_meter.get()) is None:
+        return items
+    return chain.from_iterable(_batches(iter(items), len(items), meter, units_each))
+
+
+def _batches(items: Iterator[Item], count: int, meter: Meter, units_each: int) -> Iterator[Iterable[Item]]:
+    for left in range(count, 0, -BATCH):
+        meter.add(min(left, BATCH) * units_each)
+        yield islice(items, BATCH)
+
+
+def reports_work(codec: object) -> bool:
+    """Return whether a codec reports to the meter. A subclass of such a codec is the program's own code."""
+    return "_reports_work" in vars(type(codec))

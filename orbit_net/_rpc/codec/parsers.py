@@ -1,0 +1,67 @@
+"""Reports the work of a message's own parser to the meter, or that it may run the program's code."""
+
+from __future__ import annotations
+
+import dataclasses
+from functools import lru_cache
+from inspect import isfunction
+from typing import TYPE_CHECKING, Any, Final, get_args, get_type_hints
+
+from orbit_net._rpc.codec.meter import before_user_code, report
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_GOOGLE: Final = frozenset({"google.protobuf.internal.python_message", "proto.message"})
+_BETTERPROTO: Final = ("betterproto", "betterproto2")
+_HOOKS: Final = ("__new__", "__post_init__", "__setattr__", "__getattribute__", "parse", "load")
+_BYTES_A_UNIT: Final = 2
+"""A parser that counts nothing is charged for the worst case: a field takes two bytes at least."""
+
+
+def report_parser(parser: Callable[..., Any], cls: Any, size: int) -> None:
+    """Report that ``parser``, a method of ``cls``, is about to read ``size`` bytes."""
+    library = _library_of(parser)
+    if library == "betterproto2":  # its FromString() only calls parse()
+        library = _library_of(getattr(cls, "parse", None))
+    if library == "orbit_net":
+        return  # it reports by itself
+    if _module_of(parser) in _GOOGLE or library == "protobuf" or (library in _BETTERPROTO and _is_plain(cls)):
+        report(size // _BYTES_A_UNIT)
+    else:
+        # This includes a parser in C: it keeps the GIL, so a thread would gain nothing.
+        before_user_code()
+
+
+def _module_of(function: Any) -> str:
+    """Return the module that has the code of a function or method. A wrapper may have copied its ``__module__``."""
+    function = getattr(function, "__func__", function)
+    return function.__globals__.get("__name__", "") if isfunction(function) else ""
+
+
+def _library_of(function: Any) -> str:
+    return _module_of(function).partition(".")[0]
+
+
+def _is_plain(cls: Any) -> bool:
+    return isinstance(cls, type) and _has_no_hooks(cls)
+
+
+@lru_cache(maxsize=1_024)
+def _has_no_hooks(root: Any) -> bool:
+    """Return whether the classes of betterproto that a message can contain override nothing that parsing calls."""
+    pending, seen = [root], set()
+    while pending:
+        hint = pending.pop()
+        pending += get_args(hint)
+        if not dataclasses.is_dataclass(hint) or hint in seen:
+            continue
+        seen.add(hint)
+        libraries = {_library_of(getattr(hint, name, None)) for name in _HOOKS}
+        if not libraries <= {"", *_BETTERPROTO} or hasattr(hint, "__pydantic_core_schema__"):
+            return False
+        try:
+            pending += get_type_hints(hint, None, {}).values()
+        except (NameError, TypeError):  # betterproto reports this itself, if it matters
+            return False
+    return True

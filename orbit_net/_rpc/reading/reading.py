@@ -1,0 +1,205 @@
+"""Turns one large received message into an object, without holding the event loop.
+
+The problem: 4 MB of rows take a second to decode, and 4 kB of gzip can expand to input that takes six. Size alone does
+not tell the cost, since 4 MB in one ``bytes`` field take a millisecond.
+
+So a :class:`Reading` first tries to decode the message in one step, with an allowance of work. If that runs out, the
+message waits for its turn (:mod:`.lanes`), and is decoded again, one slice per pass of the loop (:mod:`.slices`). A
+compressed message waits for its turn first, so that waiting messages stay compressed. For example:
+
+======================  ==========================================================================================
+message                 steps
+======================  ==========================================================================================
+1,000 rows              the attempt succeeds: no thread, and no await
+4 MB of bytes           the same
+4 MB of rows            the attempt stops after 0.5 ms; a turn; about 200 slices
+4 MB of rows, gzip      a turn; 16 slices of decompression; then as above, in the same turn
+a class with a hook     the attempt continues to the end, because the program's code must run once, and on the loop
+======================  ==========================================================================================
+
+A reading keeps its progress when its task is cancelled. Otherwise a program that polls with a short timeout would never
+get a large message.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio.lowlevel
+
+from orbit_net._base.on_drop import OnDrop
+from orbit_net._rpc.codec.meter import UNIT_BYTES
+from orbit_net._rpc.reading.lanes import lane_for
+from orbit_net._rpc.reading.slices import Attempt, SlicedDecoding, Stopped
+from orbit_net.errors import LocalProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._rpc.http2.compression import Inflater
+    from orbit_net._rpc.reading.lanes import Lane, Sender
+
+_MEDIUM: Final = 262_144
+"""The bytes up to which a message of ordinary rows often fits the allowance."""
+_ALLOWANCE: Final = 40_000
+"""Units for the attempt at a medium message: 10 to 15 ms, or 2,000 rows of a dozen fields."""
+_PROBE: Final = 2_000
+"""Units for the attempt at a larger one. It is cheap only if it has few fields, and a failed attempt is wasted."""
+
+_PENDING: Final = object()
+
+
+class Supervisor:
+    """The call that a reading works for. This base class never stops or delays it."""
+
+    def check(self) -> None:
+        """Raise if the message is no longer wanted."""
+
+    def has_room(self, size: int) -> bool:
+        """Return whether there is memory for a message of about ``size`` bytes. If not, :meth:`room` is awaited."""
+        return True
+
+    async def room(self) -> None:
+        """Wait until there may be memory."""
+
+    def holds(self, size: int) -> None:
+        """Note that the reading now takes about ``size`` bytes of memory."""
+
+
+_UNSUPERVISED: Final = Supervisor()
+
+
+class Reading:
+    """One message on its way from ``data`` to the result of ``decode``. Dropping it stops the work.
+
+    Args:
+        data: The message, or the inflater of a compressed one.
+        decode: Decodes the uncompressed bytes.
+        sender: The origin of the message.
+        is_metered: Whether ``decode`` reports its work, and so may be interrupted and repeated.
+        on_inflated: Called with the size of the message after its decompression.
+
+    Attributes:
+        data: The uncompressed bytes, once they are known.
+        has_ended: Whether :meth:`finish` has returned the message or raised its error.
+    """
+
+    def __init__(
+        self,
+        data: bytes | Inflater,
+        decode: Callable[[bytes], Any],
+        sender: Sender,
+        *,
+        is_metered: bool = True,
+        on_inflated: Callable[[int], None] | None = None,
+    ) -> None:
+        self.data = b""
+        self._inflater: Inflater | None = None
+        if isinstance(data, bytes):
+            self.data = data
+        else:
+            self._inflater = data
+        self.has_ended = self._is_active = False
+        self._decode = decode
+        self._sender = sender
+        self._on_inflated = on_inflated
+        self._is_metered = is_metered
+        self._sliced: SlicedDecoding | None = None
+        self._on_drop: OnDrop | None = None
+        self._was_interrupted = False
+        self._units = 0
+
+    @property
+    def memory(self) -> int:
+        """An estimate of the bytes that the decoded message takes so far."""
+        return len(self.data) + self._units * UNIT_BYTES
+
+    async def finish(self, supervisor: Supervisor = _UNSUPERVISED) -> Any:
+        """Return the decoded message, or raise the error of the inflater or of ``decode``. Safe to cancel."""
+        if self._is_active:
+            raise LocalProtocolError("another task is already receiving from this call")
+        self._is_active = True
+        try:
+            message = await self._finish(supervisor)
+        except Exception:
+            self.has_ended = True
+            self.abandon()
+            raise
+        finally:
+            self._is_active = False
+        self.has_ended = True
+        return message
+
+    def abandon(self) -> None:
+        """Stop the decoder, unless a task is waiting for it. Does not block."""
+        if self._sliced is not None and (self.has_ended or not self._is_active):
+            self._sliced.abandon()
+
+    async def _finish(self, supervisor: Supervisor) -> Any:
+        size = len(self.data) if self._inflater is None else self._inflater.expected_size
+        while True:
+            if not supervisor.has_room(size):
+                await supervisor.room()
+                continue
+            if self._inflater is None and self._sliced is None and (message := self._attempt()) is not _PENDING:
+                return message
+            if self._was_interrupted:
+                # A program that polls would lose its place in the lane each time.
+                return await self._work(supervisor, None)
+            self._was_interrupted = True
+            lane = lane_for(self._sender, size)
+            await lane.acquire(self._sender)
+            try:
+                # The messages before this one may have taken the room.
+                if supervisor.has_room(size):
+                    return await self._work(supervisor, lane)
+            finally:
+                lane.release()
+            self._was_interrupted = False
+
+    def _attempt(self) -> Any:
+        """Return the message if it is cheap or must be decoded on the loop. Otherwise prepare its slices."""
+        if not self._is_metered:
+            return self._decode(self.data)
+        try:
+            return self._in_one_step(Attempt(_ALLOWANCE if len(self.data) <= _MEDIUM else _PROBE))
+        except Stopped:
+            self._sliced = SlicedDecoding(self._decode, self.data)
+            self._on_drop = OnDrop(self._sliced.abandon)
+            return _PENDING
+
+    def _in_one_step(self, attempt: Attempt) -> Any:
+        message = attempt.run(self._decode, self.data)
+        self._units = attempt.units
+        return message
+
+    async def _work(self, supervisor: Supervisor, lane: Lane | None) -> Any:
+        supervisor.check()
+        if (inflater := self._inflater) is not None:
+            while not inflater.advance():
+                await self._pause(supervisor, inflater.size)
+            self.data, self._inflater = inflater.take(), None
+            if self._on_inflated is not None:
+                self._on_inflated(len(self.data))
+            if (message := self._attempt()) is not _PENDING:
+                return message
+        sliced = self._sliced
+        assert sliced is not None
+        if lane is not None:
+            # Otherwise a client could start one thread after another, by cancelling its calls.
+            while lane.last is not None and lane.last.is_running:
+                lane.last.wait()
+                await self._pause(supervisor, self.memory)
+            lane.last = sliced
+        while not sliced.advance():
+            self._units = sliced.units
+            await self._pause(supervisor, self.memory)
+        self._units = sliced.units
+        if self._on_drop is not None:
+            self._on_drop.disarm()
+        return self._in_one_step(Attempt()) if sliced.needs_loop else sliced.take()
+
+    async def _pause(self, supervisor: Supervisor, memory: int) -> None:
+        supervisor.holds(memory)
+        await anyio.lowlevel.checkpoint()
+        supervisor.check()

@@ -1,0 +1,161 @@
+"""Runs a decoder for a limited amount of work: once on the event loop's thread, or in slices in a thread of its own.
+
+The decoders are plain recursive functions, which cannot yield. A thread gives one a stack that can be suspended. It
+does not run beside the event loop, though. The loop's thread blocks while the decoder does one slice, and the decoder
+blocks while the loop runs::
+
+    loop     advance() ......... other tasks   advance() ......... other tasks
+    thread             slice 1                           slice 2
+
+A thread that ran freely would make the loop wait 5 ms for the GIL after each system call. It would also hide its work
+from overload control, which times the steps of a call, and from a virtual clock, which would take the loop for idle.
+
+Some code reports no work for a long time, such as another library's parser. The loop then stops waiting, and the two
+share the GIL as threads usually do.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from contextvars import copy_context
+from math import inf
+from queue import Empty, SimpleQueue
+from threading import Thread
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._rpc.codec.meter import current_meter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+SLICE: Final = 12_000
+"""Units of work in one slice: 3 to 5 ms. A small call needs three passes of the loop, and a switch costs 0.1 ms."""
+_PATIENCE: Final = 0.02
+"""Seconds for which the event loop waits for one slice."""
+
+
+class Stopped(BaseException):
+    """Unwinds a decoder. It is no :class:`Exception`, which a decoder would take for invalid input."""
+
+
+class Attempt:
+    """The meter of a decoding on the event loop's thread, which gives up after ``allowance`` units."""
+
+    __slots__ = ("_allowance", "units")
+
+    def __init__(self, allowance: float = inf) -> None:
+        self._allowance = allowance
+        self.units = 0
+
+    def run(self, decode: Callable[[bytes], Any], data: bytes) -> Any:
+        """Return ``decode(data)``. Raises :class:`Stopped` if that needs more work than the allowance."""
+        token = current_meter.set(self)
+        try:
+            return decode(data)
+        finally:
+            current_meter.reset(token)
+
+    def add(self, units: int) -> None:
+        self.units += units
+        if self.units > self._allowance:
+            raise Stopped
+
+    def before_user_code(self) -> None:
+        self._allowance = inf  # starting again would run that code twice
+
+
+class SlicedDecoding:
+    """The meter of ``decode(data)`` in a thread, which runs only during :meth:`advance`.
+
+    Attributes:
+        units: The work so far.
+        is_running: Whether the thread is neither suspended nor finished.
+        needs_loop: The decoder has stopped before it ran any code of the program, or there are no threads.
+    """
+
+    def __init__(self, decode: Callable[[bytes], Any], data: bytes) -> None:
+        self.units = 0
+        self.is_running = self.needs_loop = False
+        self._job: tuple[Callable[[bytes], Any], bytes] | None = (decode, data)
+        self._is_finished = self._is_abandoned = False
+        self._pause_at = SLICE
+        self._message: Any = None
+        self._error: BaseException | None = None
+        # SimpleQueue.put() may be called from a finalizer, unlike the methods of an Event.
+        self._to_thread: SimpleQueue[None] = SimpleQueue()
+        self._to_loop: SimpleQueue[None] = SimpleQueue()
+
+    # --- on the event loop ---
+
+    def advance(self) -> bool:
+        """Let the decoder do one slice, and return whether it has finished. Blocks for that long."""
+        if not (self.is_running or self._is_finished):
+            self.is_running = True
+            if self._job is None:
+                self._to_thread.put(None)
+            else:
+                self._start(*self._job)
+        self.wait()
+        return self._is_finished
+
+    def _start(self, decode: Callable[[bytes], Any], data: bytes) -> None:
+        self._job = None
+        context = copy_context()
+        try:
+            Thread(target=context.run, args=(self._run, decode, data), name="orbit_net.decoder", daemon=True).start()
+        except RuntimeError:  # in a browser, at a limit on threads, or while the interpreter exits
+            self.needs_loop = self._is_finished = True
+            self.is_running = False
+
+    def wait(self) -> None:
+        """Block until the thread has stopped running, but only for a moment."""
+        with suppress(Empty):
+            while self.is_running:
+                self._to_loop.get(timeout=_PATIENCE)
+
+    def take(self) -> Any:
+        """Return the message of a finished decoder, or raise its exception."""
+        try:
+            if self._error is not None:
+                raise self._error
+            return self._message
+        finally:
+            self._message = self._error = None
+
+    def abandon(self) -> None:
+        """Make the decoder stop at its next report. Does not block, and is safe in any thread."""
+        self._is_abandoned = True
+        self._message = self._error = None
+        self._to_thread.put(None)
+
+    # --- in the thread ---
+
+    def _run(self, decode: Callable[[bytes], Any], data: bytes) -> None:
+        current_meter.set(self)
+        try:
+            self._message = decode(data)
+        except Stopped:
+            pass
+        except BaseException as error:  # noqa: BLE001 - take() raises it
+            self._error = error
+        if self._is_abandoned:
+            self._message = self._error = None
+        self._is_finished = True
+        self._hand_back()
+
+    def _hand_back(self) -> None:
+        self.is_running = False
+        self._to_loop.put(None)
+
+    def add(self, units: int) -> None:
+        self.units += units
+        if self.units >= self._pause_at and not self._is_abandoned:
+            self._pause_at = self.units + SLICE
+            self._hand_back()
+            self._to_thread.get()
+        if self._is_abandoned:
+            raise Stopped
+
+    def before_user_code(self) -> None:
+        self.needs_loop = True
+        raise Stopped

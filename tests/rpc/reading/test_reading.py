@@ -1,0 +1,265 @@
+"""A reading against plain decoding: the same results and errors, in bounded steps."""
+# ruff: noqa: RUF009 - betterproto declares fields by calls
+
+import gzip
+import json
+import random
+import threading
+import zlib
+from dataclasses import dataclass
+from functools import partial
+
+import anyio
+import anyio.lowlevel
+import betterproto
+import pytest
+
+from orbit_net._rpc.codec.meter import SMALL, report
+from orbit_net._rpc.http2.compression import ENCODINGS, Inflater, decompress_if_small
+from orbit_net._rpc.reading import slices
+from orbit_net._rpc.reading.lanes import Lane, Sender
+from orbit_net._rpc.reading.reading import Reading
+from orbit_net.codec import Codec, JsonCodec, MessageCodec
+from orbit_net.errors import DecodeError, LocalProtocolError
+from support.batches import blob, decoder_threads, messages, rows
+from support.seeding import SEED
+from support.settle import turns, until
+
+pytestmark = pytest.mark.anyio
+
+SENDER = Sender("request", "host", "connection")
+
+
+def reading_of(data, codec=None, cls=None, sender=SENDER):
+    decode = partial((codec or Codec()).decode, message_type=cls or messages().Batch)
+    return Reading(data, decode, sender)
+
+
+async def finish_counting_passes(reading):
+    """Return the message, and how often another task ran meanwhile."""
+    passes = 0
+
+    async def count():
+        nonlocal passes
+        while True:
+            await anyio.lowlevel.checkpoint()
+            passes += 1
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(count)
+        message = await reading.finish()
+        tasks.cancel_scope.cancel()
+        return message, passes
+
+
+def many(kind):
+    if kind == "rows":
+        return rows(20_000)
+    if kind == "labels":
+        return messages().Batch(labels={f"k{n}": "v" for n in range(40_000)})
+    return messages().Batch(numbers=list(range(-60_000, 60_000)))
+
+
+@pytest.mark.parametrize("kind", ["rows", "labels", "numbers"])
+@pytest.mark.parametrize("codec", [Codec, MessageCodec, JsonCodec])
+async def test_expensive_message_yields_and_equals_the_plain_result(codec, kind):
+    sent = many(kind)
+    message, passes = await finish_counting_passes(reading_of(codec().encode(sent, type(sent)), codec()))
+    assert message == sent
+    assert passes >= (5 if kind != "numbers" else 1)
+
+
+@pytest.mark.parametrize("sent", [partial(rows, 2_000), partial(blob, 4_000_000)], ids=["rows", "blob"])
+async def test_cheap_message_needs_no_thread_and_no_pass(sent, monkeypatch):
+    monkeypatch.setattr(slices, "Thread", None)
+    assert await finish_counting_passes(reading_of(bytes(sent()))) == (sent(), 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("codec", [Codec, JsonCodec, partial(Codec, max_elements=30_000)])
+async def test_damaged_input_gives_the_plain_result_or_error(codec):
+    chance, whole = random.Random(SEED), codec().encode(rows(9_000), messages().Batch)
+    for _ in range(6):
+        data = bytearray(whole)
+        data[chance.randrange(len(data))] = chance.choice([0, 7, 34, 255])
+        data = bytes(data[: chance.choice([None, None, chance.randrange(SMALL, len(data))])])
+        try:
+            expected = codec().decode(data, messages().Batch)
+        except DecodeError as error:
+            with pytest.raises(type(error)) as raised:
+                await reading_of(data, codec()).finish()
+            assert str(raised.value) == str(error)  # noqa: PT017
+        else:
+            assert await reading_of(data, codec()).finish() == expected
+
+
+@pytest.mark.parametrize("encoding", ENCODINGS)
+async def test_decompression_yields(encoding):
+    sent = blob(4_000_000)
+    data = (gzip if encoding == "gzip" else zlib).compress(bytes(sent))
+    message, passes = await finish_counting_passes(reading_of(Inflater(data, encoding, ENCODINGS, 2**22)))
+    assert message == sent
+    assert passes >= 5
+
+
+@pytest.mark.parametrize("size", [0, SMALL - 1, SMALL, SMALL + 1, 4 * SMALL])
+def test_only_a_small_message_is_decompressed_in_one_step(size):
+    found = decompress_if_small(gzip.compress(bytes(size)), "gzip", ENCODINGS, 2**22, SMALL)
+    assert found == bytes(size) if size <= SMALL else (found.size, found.expected_size) == (0, size)
+
+
+async def test_reading_that_is_cancelled_at_every_pause_still_finishes():
+    reading, message, polls = reading_of(bytes(rows(20_000))), None, 0
+    while message is None:
+        polls += 1
+        with anyio.move_on_after(0):
+            message = await reading.finish()
+    assert message == rows(20_000)
+    assert 5 < polls < 100
+
+
+async def test_dropped_reading_stops_its_decoder():
+    done = 0
+
+    def endless(_):
+        nonlocal done
+        while True:
+            report(1_000)
+            done += 1_000
+
+    reading = Reading(b"", endless, SENDER)
+    with anyio.move_on_after(0):
+        await reading.finish()
+    assert decoder_threads()
+    del reading
+    await until(lambda: not decoder_threads())
+    assert done <= 60_000
+
+
+async def test_second_receiver_is_rejected_and_the_first_continues():
+    reading = reading_of(bytes(rows(20_000)))
+
+    async def second():
+        with pytest.raises(LocalProtocolError, match="another task"):
+            await reading.finish()
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(second)
+        assert await reading.finish() == rows(20_000)
+
+
+async def test_without_threads_the_message_is_decoded_in_one_step(monkeypatch):
+    def refuse(_):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+    assert await finish_counting_passes(reading_of(bytes(rows(8_000)))) == (rows(8_000), 0)
+
+
+@pytest.mark.parametrize("codec", [Codec, JsonCodec])
+async def test_hook_that_is_reached_late_runs_once_on_the_loop(codec):
+    threads = []
+
+    @dataclass(eq=False, repr=False)
+    class Hooked(messages().Batch):
+        def __post_init__(self):
+            threads.append(threading.get_ident())
+
+    plain, hooked = (codec().encode(each, messages().Batch) for each in (rows(8_000), rows(1)))
+
+    def decode(_):
+        return codec().decode(plain, messages().Batch), codec().decode(hooked, Hooked)
+
+    first, _ = await Reading(b"", decode, SENDER).finish()
+    assert first == rows(8_000)
+    assert threads == [threading.get_ident()]
+
+
+@dataclass(eq=False, repr=False)
+class OldNames(betterproto.Message):
+    names: list[str] = betterproto.string_field(1)
+
+
+@dataclass(eq=False, repr=False)
+class OldHooked(betterproto.Message):
+    def __post_init__(self):
+        super().__post_init__()
+
+
+@dataclass(eq=False, repr=False)
+class OldOuter(betterproto.Message):
+    names: list[str] = betterproto.string_field(1)
+    inner: OldHooked = betterproto.message_field(2)
+
+
+@pytest.mark.parametrize(("cls", "threads"), [(OldNames, 1), (OldOuter, 0)])
+async def test_betterproto_class_leaves_the_loop_unless_it_contains_a_hook(cls, threads, monkeypatch):
+    started = []
+    monkeypatch.setattr(slices, "Thread", lambda **options: started.append(1) or threading.Thread(**options))
+    names = ["x" * 1_000] * 300
+    assert (await reading_of(bytes(cls(names=names)), cls=cls).finish()).names == names
+    assert len(started) == threads
+
+
+async def test_decoder_that_cannot_be_interrupted_keeps_its_lane_but_not_the_loop():
+    release, started = threading.Event(), []
+
+    def stubborn(data):
+        report(1_000_000)
+        started.append(data)
+        release.wait()
+        return data
+
+    try:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(Reading(b"first", stubborn, SENDER).finish)
+            await until(lambda: started)
+            tasks.cancel_scope.cancel()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(Reading(b"second", stubborn, SENDER).finish)
+            await turns(4)
+            assert started == [b"first"]
+            release.set()
+    finally:
+        release.set()
+    assert started == [b"first", b"second"]
+
+
+async def test_medium_message_does_not_wait_for_a_large_one():
+    order = []
+
+    async def read(count):
+        await reading_of(bytes(rows(count))).finish()
+        order.append(count)
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(read, 30_000)
+        await until(decoder_threads)
+        tasks.start_soon(read, 8_000)
+    assert order == [8_000, 30_000]
+
+
+async def test_lane_takes_turns_by_host_and_then_by_connection():
+    lane, order = Lane(), []
+
+    async def take(name):
+        await lane.acquire(Sender("request", name[0], name[1]))
+        order.append(name)
+        lane.release()
+
+    await lane.acquire(SENDER)
+    async with anyio.create_task_group() as tasks:
+        for name in ["a1", "a1", "a1", "a2", "b1"]:
+            tasks.start_soon(take, name)
+            await anyio.wait_all_tasks_blocked()
+        with anyio.move_on_after(0):
+            await take("c1")
+        lane.release()
+    assert order == ["a1", "b1", "a2", "a1", "a1"]
+
+
+async def test_json_of_many_unknown_objects_yields_while_it_is_parsed():
+    data = json.dumps({"unknown": [{}] * 40_000}).encode()
+    message, passes = await finish_counting_passes(reading_of(data, JsonCodec()))
+    assert message == messages().Batch()
+    assert passes >= 5
