@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._rpc.client.retry.attempt_timeout import DEADLINE_MESSAGE
-from orbit_net._rpc.codec.codec import run_serializer
+from orbit_net._rpc.codec.codec import run_deserializer, run_serializer
+from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.client import RawMetadata, RawPath, detached
 from orbit_net.errors import MetadataError, OrbitError, RpcError
@@ -114,7 +115,8 @@ class Method:
         if self._response_deserializer is None:
             return data
         try:
-            return run_serializer(self._response_deserializer, data)
+            run = run_serializer if len(data) <= SMALL else run_deserializer
+            return run(self._response_deserializer, data)
         except Exception as error:  # from application code
             if is_from_signal_handler(error):
                 raise

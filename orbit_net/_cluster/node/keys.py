@@ -94,6 +94,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
     "server": {
         "max_concurrent_streams": (Count(), "concurrent calls per connection"),
         "max_receive_message": (Bytes(), "maximum size of a request; default: `transport.max_message_size`"),
+        "max_request_memory": (Bytes(), "memory for all requests together; default: a quarter of the process's limit"),
         "max_header_list": (Bytes(1_024), "maximum size of a request's headers"),
         "compression": (Choice(("gzip", "deflate")), "compression of responses; default: none"),
         "backlog": (Count(), "length of the listening socket's accept queue"),

@@ -23,12 +23,15 @@ from orbit_net._rpc.client.request_sender import RequestSender
 from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of, with_http_head
 from orbit_net._rpc.client.stream import headers_of
 from orbit_net._rpc.codec.codec import decode_failure
+from orbit_net._rpc.codec.meter import SMALL, reports_work
 from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2 import compression as codings
-from orbit_net._rpc.http2.compression import decompress
+from orbit_net._rpc.http2.compression import Inflater, decompress_if_small
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata, decode_metadata
 from orbit_net._rpc.interceptor import Hooked
+from orbit_net._rpc.reading.lanes import Sender
+from orbit_net._rpc.reading.reading import Reading, Supervisor
 from orbit_net._rpc.senders import Senders
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, RpcError
@@ -87,7 +90,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     _trailing: Metadata | None = None
     _sender: RequestSender | None = None
     _interception: Interception | None = None
-    _unhooked: tuple[bytes, int] | None = None  # a response whose hooks were cancelled, and the count before it
+    _unhooked: tuple[bytes, int] | None = None  # a response whose receive was cancelled, and the count before it
+    _reading: Reading | None = None  # the progress of decoding that response, or the one that is being received
     _senders: Senders | None = None
 
     def __init__(
@@ -498,6 +502,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             if stream is None or call.failure is not None:  # checked inline to save a coroutine per message
                 stream = await self._stream_to_receive()
             if self._unhooked is None:
+                if self._reading is not None:
+                    raise LocalProtocolError("another task is already receiving from this call")
                 data = await stream.receive()
             else:
                 (data, self._received), self._unhooked = self._unhooked, None
@@ -527,7 +533,9 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         await self._read_to_end(None)
 
     async def _read_to_end(self, discard: Callable[[bytes], None] | None) -> None:
-        self._unhooked = None
+        if self._unhooked is not None:
+            self._unhooked = None
+            self._drop_reading()
         while True:
             stream = await self._stream_to_receive()
             # Consuming the messages reopens the flow-control window, without which the trailers might never arrive.
@@ -590,30 +598,66 @@ class ClientStream(Hooked, Generic[Request, Reply]):
                 self._call.note_read()
         elif self._received > 1:
             raise self._call.error(_EXTRA_REPLY)
-        if type(data) is CompressedMessage:
-            data = self._decompress(data, stream)
+        content = self._decompress(data, stream) if type(data) is CompressedMessage else data
         try:
-            message: Reply = self._context.codec.decode(data, self._reply_type)
+            if isinstance(content, Inflater) or len(content) > SMALL:
+                message: Reply = await self._decode_large(content, stream)
+            else:
+                message = self._context.codec.decode(content, self._reply_type)
         except CodecError as error:
             raise self._call.error(Failure(*decode_failure(f"the reply of {self.method}", error)), error) from error
         if self._hooks.sees_messages:
             message = await self._hooks.received(message)
         return message
 
-    def _decompress(self, data: bytes, stream: AttemptStream) -> bytes:
-        """Decompress a message in the application's task, so that the connection's reader is not held up."""
-        encoding = None if stream.headers is None else stream.headers.encoding
-        settings, limit = self._context.settings, self._method.max_receive
-        if limit is None:
-            limit = settings.max_receive_message
+    async def _decode_large(self, content: bytes | Inflater, stream: AttemptStream) -> Any:
+        if self._reading is None:
+            codec, cls = self._context.codec, self._reply_type
+            self._reading = Reading(
+                content,
+                lambda whole: codec.decode(whole, cls),
+                self._origin(),
+                is_metered=reports_work(codec),
+                on_inflated=None if stream.meter is None else stream.meter.on_inflated,
+            )
+        reading = self._reading
         try:
-            message = decompress(data, encoding, settings.accept_compression, limit)
+            with self._call.decoding():
+                return await reading.finish(_WhileOpen(self._call))
         except MessageError as error:
-            reason = error.explain(limit, settings.max_receive_message, client=True)
-            raise self._call.error(Failure(error.status, reason)) from None
-        if stream.meter is not None:
+            raise self._not_inflated(error) from None
+        finally:
+            if reading.has_ended:
+                self._reading = None
+
+    def _origin(self) -> Sender:
+        peer = self._call.peer
+        return Sender("response", "" if peer is None else peer.host, str(peer))
+
+    def _drop_reading(self) -> None:
+        if self._reading is not None:
+            self._reading.abandon()
+            self._reading = None
+
+    def _decompress(self, data: bytes, stream: AttemptStream) -> bytes | Inflater:
+        """Decompress a small message in the application's task, so that the connection's reader is not held up."""
+        encoding = None if stream.headers is None else stream.headers.encoding
+        accepted = self._context.settings.accept_compression
+        try:
+            message = decompress_if_small(data, encoding, accepted, self._size_limit(), SMALL)
+        except MessageError as error:
+            raise self._not_inflated(error) from None
+        if stream.meter is not None and isinstance(message, bytes):
             stream.meter.on_inflated(len(message))
         return message
+
+    def _size_limit(self) -> int:
+        limit = self._method.max_receive
+        return self._context.settings.max_receive_message if limit is None else limit
+
+    def _not_inflated(self, error: MessageError) -> BaseException:
+        reason = error.explain(self._size_limit(), self._context.settings.max_receive_message, client=True)
+        return self._call.error(Failure(error.status, reason))
 
     def _metadata(self, block: HeaderBlock) -> Metadata:
         try:
@@ -775,6 +819,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if self._interception is not None:
             self._interception.stop()
             self._interception = None
+        if self._reading is not None:
+            self._drop_reading()
         recorder = call.recorder
         if recorder is not None and not recorder.observers:
             recorder = None
@@ -794,6 +840,17 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             "over" if call.state >= DELIVERED else "open" if call.stream else "waiting" if self._requested else "new"
         )
         return f"<ClientStream {self.method} {state}, {self._sent} sent, {self._received} received>"
+
+
+class _WhileOpen(Supervisor):
+    """Stops the decoding of a response when its call fails or is cancelled."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+
+    def check(self) -> None:
+        if self._call.failure is not None:
+            raise self._call.error()
 
 
 def _already_ended() -> LocalProtocolError:

@@ -14,7 +14,7 @@ application leaves before it has seen the status.
 from __future__ import annotations
 
 import logging
-from contextlib import nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from dataclasses import replace
 from enum import IntEnum
@@ -46,7 +46,7 @@ from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 
     from orbit_net._base.observe.topics import CallAudience
     from orbit_net._rpc.client.call_context import CallContext
@@ -402,6 +402,18 @@ class Call:
         self.state = _IDLE
         if self._waiters:
             self._submit()
+
+    @contextmanager
+    def decoding(self) -> Iterator[None]:
+        """Keep the deadline from expiring while a message that has arrived in time is decoded."""
+        timer = self._timer
+        if timer is not None:
+            self._timers.cancel(timer)
+        try:
+            yield
+        finally:
+            if timer is not None and timer is self._timer and not self.ended:
+                self._timer = self._timers.add(timer[0], self)
 
     def expire(self) -> None:
         """Fail the call because its deadline has passed."""

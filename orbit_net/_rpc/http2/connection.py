@@ -274,6 +274,7 @@ class H2Connection:
         stream.released = True
         if stream.unread:
             self._flow.settle(stream)
+            stream.deframer.discard()  # the stream may stay for as long as the peer leaves its trailers unread
         if stream.outgrew and self.failure is None:
             self._flow.end_transfer(stream)
         if stream.closed:

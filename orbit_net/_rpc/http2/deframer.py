@@ -73,6 +73,15 @@ class Deframer:
         """Whether the stream may end here."""
         return not self.missing and not self._prefix
 
+    @property
+    def kept(self) -> int:
+        """The bytes of the current message that have arrived."""
+        return 0 if self._buffer is None else self._buffer.tell()
+
+    def discard(self) -> None:
+        """Free the partial message of a stream that is no longer read."""
+        self._buffer = None
+
     def feed(self, data: bytes, position: int, end: int, messages: list[bytes]) -> None:
         """Append to ``messages`` every message that ``data[position:end]`` completes.
 
@@ -136,13 +145,8 @@ class Deframer:
     def _keep(self, data: bytes, start: int, stop: int) -> BytesIO:
         """Buffer a part of the current message, and return the buffer."""
         buffer = self._buffer = self._buffer or BytesIO()
-        kept, missing = buffer.tell(), self.missing
         self.missing -= stop - start
-        # The allocator can reuse a block of the exact size. The length is untrusted, so a quarter must arrive first.
-        if kept < (kept + missing) // 4 <= kept + stop - start:
-            buffer.seek(kept + missing - 1)
-            buffer.write(b"\0")
-            buffer.seek(kept)
+        # The buffer grows with what arrives, since the announced length is untrusted.
         buffer.write(memoryview(data)[start:stop])
         return buffer
 

@@ -11,7 +11,7 @@ from orbit_net._rpc.http2.receive_window import STEP, ReceiveWindow
 from orbit_net._rpc.http2.stream import DONE
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from orbit_net._rpc.http2.outbox import Outbox
     from orbit_net._rpc.http2.settings import WireSettings
@@ -35,6 +35,7 @@ class FlowControl:
         measure_from: The time from which bulk data is passed to :meth:`measure`.
         sent_at: When our first SETTINGS were sent, or the last PING that measures the link.
         is_probing: Such a PING is in flight.
+        ration: Given a stream's ID and the bytes that its message lacks, returns how many it may be lent now.
     """
 
     __slots__ = (
@@ -48,6 +49,7 @@ class FlowControl:
         "measure_from",
         "newest_stream_id",
         "overdraft",
+        "ration",
         "sent_at",
         "stream_window",
         "window",
@@ -62,6 +64,7 @@ class FlowControl:
         self.overdraft = self.newest_stream_id = 0
         self.measure_from = self.sent_at = inf
         self.is_probing = self._is_far = False
+        self.ration: Callable[[int, int], int] | None = None
         self._streams = streams
         self._outbox = outbox
         self._nobody_waits = True  # cached result of the last scan, valid until the next expect()
@@ -165,6 +168,13 @@ class FlowControl:
         fits = stream.receive_window.available >= missing and self.window.available >= shared
         if fits or stream.receive_phase is DONE:
             return False
+        lacking = stream.deframer.missing
+        if self.ration is not None and lacking > stream.receive_window.available and stream.unread + lacking > BULK:
+            allowed = self.ration(stream.id, lacking)
+            if allowed < lacking:
+                if stream.receive_window.available >= allowed // 2:  # not a WINDOW_UPDATE for each frame
+                    return False
+                missing, shared = min(missing, allowed), min(shared, allowed)
         queued = self._announce(stream.id, stream.receive_window.lend(missing))
         return self._announce(0, self.window.lend(shared)) or queued
 

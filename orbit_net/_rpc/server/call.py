@@ -19,10 +19,14 @@ from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
 from orbit_net._rpc.codec.codec import decode_failure
+from orbit_net._rpc.codec.meter import SMALL, reports_work
 from orbit_net._rpc.deadline import inherited_deadline
-from orbit_net._rpc.http2.compression import decompress
+from orbit_net._rpc.http2.compression import Inflater, decompress_if_small
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata
+from orbit_net._rpc.reading.lanes import Sender
+from orbit_net._rpc.reading.reading import Reading
+from orbit_net._rpc.server.memory.claim import Claim
 from orbit_net._rpc.server.request import metadata_of
 from orbit_net._rpc.server.responder import Responder
 from orbit_net._rpc.server.response import (
@@ -116,8 +120,9 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     _timer: Timer | None = None
     _deadline: float | None = None
     _received = 0
-    _unhooked: bytes | None = None
-    """A request whose hooks were cancelled. The next receive repeats them."""
+    _unfinished: bytes | Reading | None = None
+    """A request whose hooks were cancelled, or that is being decoded. The next receive continues with it."""
+    _claim: Claim | None = None
     _arrival: Arrival | None = None
     _report: ServerReport | None = None
     _thread: HandlerThread | None = None
@@ -140,6 +145,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         self._runner = HandlerRunner()
         self._request_type: type[Request] = handler.request_type
         stream.on_failure = self._failed
+        context.memory.calls[stream] = self
         block = stream.headers
         if block is not None and block.timeout is not None:
             self._deadline = context.timers.now() + block.timeout
@@ -289,9 +295,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         if self._client_streaming:
             self._context.timers.check_home("a call")
         stream = self._stream
-        if self._unhooked is not None:
-            data, self._unhooked = self._unhooked, None
-            return await self._pass_hooks(self._context.codec.decode(data, self._request_type), data)
+        if self._unfinished is not None:
+            return await self._receive_unfinished(self._unfinished)
         if not self._client_streaming:
             if self._received:
                 return None
@@ -319,15 +324,76 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
                 raise GRPCError(stream.failure.status, stream.failure.message)
             return None
         self._received += 1
-        data = self._decompress(received) if type(received) is CompressedMessage else received
-        self.message_size = len(data)
-        if self._limit is not None and self.message_size > self._limit:  # it had arrived before the limit was set
+        data = received
+        if type(received) is CompressedMessage:
+            inflated = self._decompress(received)
+            if isinstance(inflated, Inflater):
+                return await self._receive_large(self._new_reading(inflated))
+            data = inflated
+        size = len(data)
+        if self._limit is not None and size > self._limit:  # it had arrived before the limit was set
             raise _too_large(self._limit)
+        if size > SMALL:
+            return await self._receive_large(self._new_reading(data))
+        self.message_size = size
         try:
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
             raise self._unreadable(*decode_failure("the request message", error)) from error
         return await self._pass_hooks(message, data) if self._hooks.sees_messages else message
+
+    async def _receive_unfinished(self, request: bytes | Reading) -> Request:
+        if isinstance(request, Reading):
+            return await self._receive_large(request)
+        if len(request) > SMALL:
+            return await self._receive_large(self._new_reading(request))
+        self._unfinished = None
+        return await self._pass_hooks(self._context.codec.decode(request, self._request_type), request)
+
+    def _new_reading(self, data: bytes | Inflater) -> Reading:
+        codec, cls = self._context.codec, self._request_type
+        on_inflated = None if self._report is None else self._report.on_inflated
+        return Reading(
+            data,
+            lambda whole: codec.decode(whole, cls),
+            self._sender(),
+            is_metered=reports_work(codec),
+            on_inflated=on_inflated,
+        )
+
+    def _sender(self) -> Sender:
+        return Sender("essential request" if self._head.is_essential else "request", self.peer.host, self.writer)
+
+    async def _receive_large(self, reading: Reading) -> Request:
+        self._unfinished = reading
+        try:
+            message: Request = await self._finish_reading(reading)
+        except MessageError as error:
+            raise self._not_inflated(error) from None
+        except CodecError as error:
+            raise self._unreadable(*decode_failure("the request message", error)) from error
+        finally:
+            if reading.has_ended:
+                self._unfinished = None
+        return await self._pass_hooks(message, reading.data) if self._hooks.sees_messages else message
+
+    async def _finish_reading(self, reading: Reading) -> Any:
+        """Return the message of ``reading``, within the server's budget of memory."""
+        claim = self._open_claim()
+        claim.is_reading = True
+        try:
+            return await reading.finish(claim)
+        finally:
+            claim.is_reading = False
+            if reading.has_ended and not claim.is_closed:
+                self.message_size = len(reading.data)
+                self._context.memory.settle(claim, reading.memory)
+
+    def _open_claim(self) -> Claim:
+        if self._claim is None:
+            self._claim = Claim(self._context.memory, self._stream)
+            self._claim.is_closed = self._stream not in self._context.memory.calls
+        return self._claim
 
     def _wrong_count(self) -> GRPCError:
         text = f"{self.method} takes one message, and the request had {len(self._stream.inbox)}"
@@ -337,24 +403,33 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         try:
             message = await self._hooks.received(message)
         except anyio.get_cancelled_exc_class():
-            self._unhooked = data
+            self._unfinished = data
             raise
         return message
 
     def _unreadable(self, status: Status, message: str) -> GRPCError:
         return GRPCError(self._context.malformed if status is Status.INTERNAL else status, message)
 
-    def _decompress(self, data: bytes) -> bytes:
-        """Decompress a message in the handler's task, so that the connection's reader is not held up."""
-        settings = self._context.settings
-        limit = settings.receive_limit if self._limit is None else min(settings.receive_limit, self._limit)
+    def _decompress(self, data: bytes) -> bytes | Inflater:
+        """Decompress a small message in the handler's task, so that the connection's reader is not held up."""
+        accepted = self._context.settings.accept_compression
         try:
-            message = decompress(data, self._head.encoding, settings.accept_compression, limit)
+            message = decompress_if_small(data, self._head.encoding, accepted, self._size_limit(), SMALL)
         except MessageError as error:
-            raise self._unreadable(error.status, error.explain(limit, settings.receive_limit, client=False)) from None
-        if self._report is not None:
-            self._report.on_inflated(len(message))
+            raise self._not_inflated(error) from None
+        if isinstance(message, bytes):
+            self._context.memory.note(len(message))
+            if self._report is not None:
+                self._report.on_inflated(len(message))
         return message
+
+    def _size_limit(self) -> int:
+        configured = self._context.settings.receive_limit
+        return configured if self._limit is None else min(configured, self._limit)
+
+    def _not_inflated(self, error: MessageError) -> GRPCError:
+        reason = error.explain(self._size_limit(), self._context.settings.receive_limit, client=False)
+        return self._unreadable(error.status, reason)
 
     def __aiter__(self) -> Self:
         return self
@@ -428,6 +503,12 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         if self._watches_drain:
             self._context.drain.remove(self)
         self._stream.on_failure = None
+        self._context.memory.calls.pop(self._stream, None)
+        if self._claim is not None:
+            if isinstance(self._unfinished, Reading):
+                self._unfinished.abandon()
+            self._unfinished = None
+            self._context.memory.close(self._claim)
         if not self._finished:  # only when the server or the program is shutting down
             self._try_trailers(Status.UNAVAILABLE, "the server is shutting down")
         try:

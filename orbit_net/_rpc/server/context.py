@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.interceptor import CallHooks
     from orbit_net._rpc.server.drain import DrainNotifier
     from orbit_net._rpc.server.grpclib_events import ServerEvents
+    from orbit_net._rpc.server.memory.budget import RequestMemory
     from orbit_net._rpc.server.settings import ServerSettings
     from orbit_net._rpc.transport.timers import Timers
 
@@ -62,6 +63,8 @@ class _Bytes:
 class _JsonAsBytes:
     """Converts between a web client's JSON and the binary messages of a handler that serializes them itself."""
 
+    _reports_work = True
+
     def __init__(self, json: AnyCodec) -> None:
         self._json = json
         self._binary = MessageCodec()
@@ -90,6 +93,7 @@ class ServerContext:
     drain: DrainNotifier
     threads: ThreadPool
     router: Callable[[Any], Any] | None
+    memory: RequestMemory
     malformed: Status = Status.INTERNAL
     """The status for a request message that cannot be decompressed or decoded."""
     is_json: bool = False

@@ -101,6 +101,9 @@ class ServerSettings:
             process.
         overload_status: The status of a call that is shed: RESOURCE_EXHAUSTED, or UNAVAILABLE if clients should try
             another server. It also applies to ``ConcurrencyLimit``.
+        max_request_memory: The memory for all requests together: buffered, being decoded, and held by their handlers.
+            Above it, messages of more than 32 KiB wait. None means a quarter of the process's limit (cgroup, rlimit or
+            RAM), and applies only while half of that limit is in use.
     """
 
     max_receive_message: int | None = None
@@ -123,9 +126,11 @@ class ServerSettings:
     cleanup_timeout: Seconds = seconds(10.0)
     cancellation: Literal["once", "anyio"] = "once"
     overload_status: Status = Status.RESOURCE_EXHAUSTED
+    max_request_memory: int | None = None
 
     def __post_init__(self) -> None:
         whole("ServerSettings.max_send_message", self.max_send_message, 0, optional=True)
+        whole("ServerSettings.max_request_memory", self.max_request_memory, 1, optional=True)
         settle(self, "cleanup_timeout", endless=True)
         whole("ServerSettings.backlog", self.backlog, 1)
         for name, kind in _GROUPS.items():

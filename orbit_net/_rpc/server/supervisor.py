@@ -118,8 +118,9 @@ async def serve_workers(
     instance("threads", threads, bool)
     _check_factory(factory, is_pickled=not threads)
     backend = anyio.get_cancelled_exc_class().__module__.partition(".")[0]
-    plan = WorkerPlan(factory, address, seconds, {"backend": backend, "backend_options": dict(backend_options or {})})
     count = _processors() if workers is None else workers
+    loop = {"backend": backend, "backend_options": dict(backend_options or {})}
+    plan = WorkerPlan(factory, address, seconds, loop, count)
     shared = await SharedAddress.open(parse_address(address), processes=count, backlog=backlog)
     try:
         await _Supervisor(plan, shared, threads=threads).run(lambda: task_status.started(shared.targets))

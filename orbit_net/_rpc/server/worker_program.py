@@ -13,6 +13,7 @@ import anyio
 
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.fork import close_in_child, reset_signal_in_child
+from orbit_net._rpc.server.memory.process import worker_count
 from orbit_net._rpc.server.signals import SignalWatch
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ class WorkerPlan:
     address: str
     grace: float
     loop: Mapping[str, Any]
+    workers: int = 1
 
 
 def run_worker(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
@@ -81,6 +83,7 @@ def run_worker_thread(plan: WorkerPlan, sockets: ProcessSockets, control: socket
 
 def _run(serve: Callable[..., Awaitable[None]], plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
     control.setblocking(False)
+    worker_count.set(plan.workers)
     try:
         anyio.run(serve, plan, sockets, control, **plan.loop)
     except BaseException as error:

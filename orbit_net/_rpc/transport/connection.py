@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 from time import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
 import anyio.lowlevel
@@ -69,6 +69,16 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.freeze import FreezeGuard
 
 _log = logging.getLogger("orbit_net.net")
+
+
+class MemoryBudget(Protocol):
+    """A server's budget of memory for requests."""
+
+    def note(self, size: int) -> None:
+        """Note that ``size`` bytes have arrived."""
+
+    def credit_for(self, stream: Stream, size: int) -> int:
+        """Return how much credit to grant now for the ``size`` bytes that a stream's message lacks."""
 
 
 class EventDispatcher:
@@ -192,6 +202,8 @@ _WRITE_ERROR_GRACE: Final = 0.5
 """Seconds for the reader to find the cause of a write error: a TLS alert precedes the reset."""
 _ALWAYS_QUICK: Final = 4_096
 """Bytes of input that take only milliseconds, whatever frames they hold. More are processed against the clock."""
+_NOTED_TOGETHER: Final = 16_384
+"""Bytes of input that are reported to the budget of memory together, so that a small call costs it nothing."""
 _NO_TIMEOUTS: Final = UpkeepSettings(patience=PeerTimeoutSettings(inf, inf, inf, inf))
 
 
@@ -257,6 +269,7 @@ class Connection:
         self._timer_settings = upkeep or _NO_TIMEOUTS
         self._stalls: StallBudget | None = None
         self._freeze: FreezeGuard | None = None
+        self._note_bytes: Callable[[int], object] = int
         self._jitter = chance
         self._began = began
         self._timers: ConnectionTimers | None = None
@@ -266,6 +279,16 @@ class Connection:
         self._reading = self._writing = True
         self._ended = Signal()  # set when the reader, the writer or the connection ends
         self._read_scope = anyio.CancelScope()
+
+    def _ration(self, budget: MemoryBudget) -> None:
+        """Report what arrives to a server's budget, and ask that before a large message gets credit."""
+        streams = self._streams
+
+        def ration(stream_id: int, size: int) -> int:
+            return budget.credit_for(streams[stream_id], size) if stream_id in streams else size
+
+        self._note_bytes = budget.note
+        self.wire.state.flow_control.ration = ration
 
     # --- lifecycle ---
 
@@ -493,6 +516,7 @@ class Connection:
         current_time = clock()
         unanswered, unanswered_since = 0, guard.now
         unprocessed = b""
+        unnoted = 0
         while True:
             try:
                 if unprocessed:
@@ -500,6 +524,7 @@ class Connection:
                     data, unprocessed = unprocessed, b""
                 else:
                     data = await receive()
+                    unnoted += len(data)
             except anyio.EndOfStream:
                 if not self._ending:
                     self._lose("the connection was closed by the peer", None)
@@ -527,6 +552,9 @@ class Connection:
                 unanswered -= len(unprocessed)
             if events:
                 self.dispatch(events)
+            if unnoted >= _NOTED_TOGETHER:
+                self._note_bytes(unnoted)
+                unnoted = 0
             if unanswered >= RECEIPT_BYTES:
                 upkeep.on_transfer(now)
                 if now >= unanswered_since + RECEIPT_INTERVAL and state.open_streams and not self._ending:

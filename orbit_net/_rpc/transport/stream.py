@@ -193,6 +193,12 @@ class Stream:
         self.wake()
         self.make_room()
 
+    @property
+    def _buffered(self) -> int:
+        """The bytes that have arrived and were not consumed."""
+        state = self.connection.wire.streams.get(self.id)
+        return 0 if state is None else state.unread - state.ahead
+
     # --- called by the call ---
 
     async def arrival(self) -> None:

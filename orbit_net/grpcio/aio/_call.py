@@ -14,6 +14,9 @@ from orbit_net import errors
 from orbit_net._base.aio.backend import asyncio_module, current_backend
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._rpc.client.lifecycle import MAX_SILENCE, DiscardLimit
+from orbit_net._rpc.codec.meter import SMALL
+from orbit_net._rpc.reading.lanes import Sender
+from orbit_net._rpc.reading.reading import Reading
 from orbit_net.grpcio._common import describe
 from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
 from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Ending, Exchange
@@ -300,7 +303,12 @@ class _UnaryResponse(Call):
         if self._response is None:
             self._raise_for_status()
             assert exchange.response is not None
-            self._response = exchange.method._deserialize(exchange.response)
+            if len(exchange.response) <= SMALL:
+                self._response = exchange.method._deserialize(exchange.response)
+            else:
+                response = await _new_reading(exchange, exchange.response).finish()
+                if self._response is None:  # another task may have awaited the call too
+                    self._response = response
             if self._response is None:
                 exchange.reject_response()
                 self._raise_for_status()
@@ -351,6 +359,7 @@ class _StreamingCall(Call):
 class _StreamResponse(_StreamingCall):
     _iterated: bool | None = None
     _iterator_closed = False
+    _reading: Reading | None = None
 
     def _choose_style(self, *, iterated: bool) -> None:
         if self._iterated is (not iterated):
@@ -372,15 +381,38 @@ class _StreamResponse(_StreamingCall):
         if not exchange.responses:
             await exchange.wait_or_cancel(exchange.readable)
         if exchange.readable():
-            data = exchange.responses.popleft()
-            if not exchange.responses:
-                exchange.wakeup.set()
-            response = exchange.method._deserialize(data)
+            if len(exchange.responses[0]) <= SMALL:
+                response = exchange.method._deserialize(self._take())
+            else:
+                response = await self._read_large()
             if response is not None:
                 return response
             exchange.reject_response()
         self._raise_for_status()
         return EOF
+
+    def _take(self) -> bytes:
+        exchange = self._exchange
+        data = exchange.responses.popleft()
+        if not exchange.responses:
+            exchange.wakeup.set()
+        return data
+
+    async def _read_large(self) -> Any:
+        """Deserialize the first response. It stays in the queue until then, so a cancelled read loses nothing."""
+        exchange = self._exchange
+        if self._reading is None:
+            self._reading = _new_reading(exchange, exchange.responses[0])
+        response = await self._reading.finish()
+        self._reading = None
+        if exchange.responses:
+            self._take()
+        return response
+
+
+def _new_reading(exchange: AioExchange, data: bytes) -> Reading:
+    method = exchange.method
+    return Reading(data, method._deserialize, Sender("response", "", id(method._channel)))
 
 
 class _StreamRequest(_StreamingCall):

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._rpc.codec.codec import run_serializer
+from orbit_net._rpc.codec.codec import run_deserializer, run_serializer
+from orbit_net._rpc.codec.meter import SMALL
+from orbit_net._rpc.reading.reading import Reading
 from orbit_net.grpcio._common import decode, to_native
 from orbit_net.grpcio._context import BaseContext, ThreadContext, _CallEndedError, printed, status_of
 from orbit_net.grpcio._cython.cygrpc import EOF, AbortError, InternalError, UsageError
@@ -84,6 +87,8 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
     _callbacks: tuple[Callable[[Any], object], ...] = ()
     _deserializer: Callable[[bytes], Any] | None = None
     _serializer: Callable[[Any], bytes] | None = None
+    _reading: Reading | None = None
+    """A large request whose deserialization has started. A cancelled read leaves it for the next."""
 
     def __init__(self, call: ServerStream[Any, Any]) -> None:
         self._call = call
@@ -92,6 +97,8 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
         """Return the next request, or ``EOF`` after the last and once the call is cancelled."""
         if self._aborted:
             raise AbortError("the call was aborted")
+        if self._reading is not None:
+            return await self._finish_reading(self._reading)
         try:
             data = await self._call.recv_message()
         except GRPCError as error:
@@ -101,7 +108,19 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
             raise ClosedError(error.message) from None
         if data is None:
             return EOF
-        return data if self._deserializer is None else run_serializer(self._deserializer, data)
+        if self._deserializer is None:
+            return data
+        if len(data) <= SMALL:
+            return run_serializer(self._deserializer, data)
+        self._reading = Reading(data, partial(run_deserializer, self._deserializer), self._call._sender())
+        return await self._finish_reading(self._reading)
+
+    async def _finish_reading(self, reading: Reading) -> Any:
+        try:
+            return await self._call._finish_reading(reading)
+        finally:
+            if reading.has_ended:
+                self._reading = None
 
     async def write(self, message: Any) -> None:
         """Send a response. Waits while the client is slow to read."""

@@ -12,14 +12,14 @@ class _Inflated(bytes):
     """The bytes of a message that was compressed on its way."""
 
 
-def _inflate(*arguments):
-    return _Inflated(decompress(*arguments))
+def _inflate(message, encoding, accepted, limit, _small):
+    return _Inflated(decompress(message, encoding, accepted, limit))
 
 
 def note_flags(monkeypatch):
     """Let :class:`NotingCodec` see what was inflated, on both sides of ours."""
-    monkeypatch.setattr(receiving, "decompress", _inflate)
-    monkeypatch.setattr(call, "decompress", _inflate)
+    monkeypatch.setattr(receiving, "decompress_if_small", _inflate)
+    monkeypatch.setattr(call, "decompress_if_small", _inflate)
 
 
 class NotingCodec(Codec):

@@ -58,6 +58,10 @@ class Http2Exchange(Exchange):
     def complete(self) -> bool:
         return self._stream.ended
 
+    @property
+    def buffered(self) -> int:
+        return self._stream._buffered  # noqa: SLF001 - not part of the public class
+
     def take(self) -> bytes:
         stream = self._stream
         data = b"".join(stream.inbox)

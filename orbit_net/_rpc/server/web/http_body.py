@@ -36,6 +36,8 @@ def _is_http_body(message: str, field: Field | None) -> bool:
 class HttpBodyCodec:
     """The codec of one upload or download. ``rest`` converts the path, the query and a direction that is JSON."""
 
+    _reports_work = True
+
     def __init__(self, rest: AnyCodec, binding: Binding, exchange: Exchange) -> None:
         self._rest = rest
         self._binding = binding

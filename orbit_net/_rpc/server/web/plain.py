@@ -78,7 +78,15 @@ class ConnectUnary(Connect):
         if waiting.cancelled_caught:
             self.exchange.error_status = 408
             text = f"the request body stalled for {stall:g} s (PeerTimeoutSettings.stall)"
-            self._fail(Failure(Status.DEADLINE_EXCEEDED, text))
+            self.fail(Failure(Status.DEADLINE_EXCEEDED, text))
+
+    @property
+    def _kept(self) -> int:
+        return len(self._body)
+
+    @property
+    def _lacking(self) -> int:
+        return (self.headers.content_length or self._deframer.limit) - len(self._body)
 
     def _pull_pieces(self) -> bool:
         data, size = self.exchange.take(), max(1, min(HIGH_WATER, self._deframer.limit))
@@ -207,7 +215,7 @@ class PlainStream(Uncompressed):
     def _write(self, data: bytes) -> bool:
         if self.exchange.writable:
             return super()._write(data)
-        self._fail(Failure(Status.CANCELLED, "the response has ended"))  # without content: HEAD, or a status like 304
+        self.fail(Failure(Status.CANCELLED, "the response has ended"))  # without content: HEAD, or a status like 304
         return False
 
     def _conclude(self, trailers: list[Field]) -> None:

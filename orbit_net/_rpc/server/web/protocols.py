@@ -17,6 +17,7 @@ import anyio.lowlevel
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.codec.json_codec import dump_json
+from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.http2.compression import accept_header, accepted_by
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.server.memory.claim import Claim
     from orbit_net._rpc.server.web.exchange import Exchange, Request
     from orbit_net._rpc.transport.stream import StreamMeter
 
@@ -166,12 +168,32 @@ class WebStream(ABC):
     async def arrival(self) -> None:
         if self._waiting:
             raise LocalProtocolError("another task is already receiving from this call")
-        if not self._pull():
+        # The body is read only by pulling, so not pulling makes a large message wait for memory.
+        if self._kept > SMALL and (claim := self._memory_claim()) and not claim.has_room(self._lacking):
+            await claim.room()
+        elif not self._pull():
             self._waiting = True
             try:
                 await self._wait()
             finally:
                 self._waiting = False
+
+    @property
+    def _kept(self) -> int:
+        """The bytes of a partial message that were taken from the exchange."""
+        return self._deframer.kept
+
+    @property
+    def _lacking(self) -> int:
+        """The bytes that the partial message may still need."""
+        return self._deframer.missing
+
+    @property
+    def _buffered(self) -> int:
+        return self.exchange.buffered + self._kept + sum(map(len, self.inbox))
+
+    def _memory_claim(self) -> Claim | None:
+        return self.exchange.site.memory.claim_of(self)
 
     async def _wait(self) -> None:
         await self.exchange.arrival()
@@ -180,13 +202,14 @@ class WebStream(ABC):
         """Turn the buffered body into messages. Return False if there was nothing to do."""
         exchange = self.exchange
         data = exchange.take()
+        exchange.site.memory.note(len(data))
         try:
             self._feed(data)
             if exchange.complete:
                 self._finish_body()
                 self.ended = True
         except MessageError as error:
-            self._fail(Failure(error.status, error.explain(self._deframer.limit, self._configured_limit, client=False)))
+            self.fail(Failure(error.status, error.explain(self._deframer.limit, self._configured_limit, client=False)))
             return True
         return bool(data) or self.ended
 
@@ -275,9 +298,9 @@ class WebStream(ABC):
 
     def _exchange_failed(self) -> None:
         assert self.exchange.failure is not None
-        self._fail(self.exchange.failure)
+        self.fail(self.exchange.failure)
 
-    def _fail(self, failure: Failure) -> None:
+    def fail(self, failure: Failure) -> None:
         if self.failure is None:
             self.failure = failure
             if self.on_failure is not None:

@@ -29,6 +29,7 @@ class Site:
         self.settings = settings
         self.timers = context.timers
         self.stall = context.settings.patience.stall
+        self.memory = context.memory
         self.handlers = handlers
         self._proxies = [ip_network(each) for each in settings.trusted_proxies]
 

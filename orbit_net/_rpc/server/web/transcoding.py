@@ -47,6 +47,8 @@ class RestCodec:
 
     __content_subtype__ = "json"
 
+    _reports_work = True
+
     def __init__(
         self,
         json: WebJsonCodec,
@@ -76,6 +78,7 @@ class RestCodec:
     def decode(self, data: bytes, message_type: Any) -> Any:
         """Return the request message with the body ``data``. Raises as :meth:`WebJsonCodec.decode` does."""
         body = self._binding.body
+        self._masks = b""  # an attempt that was interrupted may have left some
         message = self._json.decode(data or (b"{}" if body is None else b"null"), message_type, self._complete)
         masks, self._masks = self._masks, b""
         return _BINARY.decode(_BINARY.encode(message, message_type) + masks, message_type) if masks else message

@@ -1,0 +1,337 @@
+"""Keeps the requests of a server within its memory.
+
+Each call has limits, but their sum has none that a process survives: 100 open calls with 4 kB of gzip each hold 1.6 GB,
+and one address may open 256 connections. The budget bounds the sum of what is buffered, being decoded, and held by
+handlers. It has three states:
+
+========  ==========================================================  ==============================================
+state     evidence                                                    effect
+========  ==========================================================  ==============================================
+free      none                                                        none
+crowded   requests hold more than the budget; for the default one,    large messages wait; those that have stopped
+          half of the process's memory is in use too                  arriving are reset
+danger    nine tenths of the process's memory are in use, and         calls end, those of the connection that holds
+          requests may account for more than the budget               most first
+========  ==========================================================  ==============================================
+
+**Waiting.** A large message waits in two places: before it gets flow-control credit beyond its window, and before it is
+decompressed and decoded. Small messages pass both, also on the same connection. Three rules admit a waiting message, in
+the order of what its connection holds, least first:
+
+1. It fits, because memory was freed.
+2. Its connection holds little, and the *reserve* is not used up. So one greedy client does not delay the others.
+3. Nothing else moves. If half-received messages fill the budget, only finishing one frees any. So one is admitted at a
+   time, unless handlers hold the memory: those free it by themselves.
+
+**Danger.** Waiting alone is not enough. Credit that was granted cannot be withdrawn, and 25,600 streams start with
+256 KiB each. Small messages never wait, but expand. One message may be larger than everything that is left. In all
+these cases the choice is between some calls and the process.
+
+**Cost.** Nothing is counted per small message. Readers and decoders report bytes in batches, and
+every few megabytes the budget looks at the process. Only if that is filling up does a survey visit the calls.
+"""
+# ruff: noqa: SLF001 - the memory of a call is not part of its public API
+
+from __future__ import annotations
+
+import logging
+import sys
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._rpc.codec.meter import SMALL
+from orbit_net._rpc.server.memory.process import ProcessMemory, worker_count
+from orbit_net._rpc.server.memory.survey import Survey, connection_of, is_starved
+from orbit_net._rpc.transport.stream import Failure
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.server.call import ServerStream
+    from orbit_net._rpc.server.memory.claim import Claim
+    from orbit_net._rpc.server.settings import ServerSettings
+    from orbit_net._rpc.server.stream import CallStream
+    from orbit_net._rpc.transport.timers import Timer, Timers
+
+_log: Final = logging.getLogger("orbit_net.server")
+
+_DEFAULT_SHARE: Final = 0.25
+"""The default budget, as a share of the process's limit. Estimates miss allocator slack, tasks and responses."""
+_CROWDED: Final = 0.5
+"""The share of the process's limit in use from which the default applies. A handler may have dropped a request."""
+_DANGER: Final = 0.9
+"""The share in use from which calls are ended. The rest covers what arrives before they have freed their memory."""
+_RESERVE: Final = 0.5
+"""The reserve, and the most credit that is promised for whole messages, each as a share of the budget."""
+_LITTLE: Final = 1 / 32
+"""The share of the budget up to which a connection may use the reserve."""
+
+_PIECE: Final = 262_144
+"""Bytes of credit at a time, once too much is promised. It is the default window."""
+_EXPANSION: Final = 128
+"""The next look is due before the bytes that arrive, expanded this much, could put the process in danger."""
+_LOOK_EVERY: Final = (65_536, 16_777_216)
+"""The fewest and the most bytes between two looks. A look reads up to four small files."""
+_BYTES_A_CALL: Final = 512
+"""A survey visits every call, so it waits for this many new bytes per call, unless the process grows quickly."""
+_QUICK_GROWTH: Final = 0.02
+"""A growth of the process, as a share of its limit, that makes a survey due."""
+_SECONDS_A_CALL: Final = 0.000_02
+"""The delay of a survey after memory was freed, per open call: ten times what the survey takes."""
+_TICK: Final = 1.0
+"""Seconds between surveys while the server is crowded, and between admissions by the third rule if none finishes."""
+_STALLED_TICKS: Final = 10
+"""Ticks without a byte after which a message is reset. Not seconds: the server's own stall must not count."""
+
+_SETTING: Final = "ServerSettings.max_request_memory"
+_IN_DANGER: Final = f"the server is out of memory, and this connection's requests hold the most ({_SETTING})"
+_STALLED: Final = f"the request stopped arriving while the server was short of memory ({_SETTING})"
+_WAITED: Final = f"the server has had no memory for this request for too long ({_SETTING})"
+
+
+class RequestMemory:
+    """The budget of one server. No method blocks.
+
+    Attributes:
+        calls: The open calls, by stream. Each adds and removes itself.
+        limit: The budget in bytes.
+    """
+
+    def __init__(self, settings: ServerSettings, timers: Timers) -> None:
+        self.calls: dict[CallStream, ServerStream[Any, Any]] = {}
+        self._process = ProcessMemory()
+        size = self._process.size
+        self._default = sys.maxsize if size is None else int(size * _DEFAULT_SHARE / worker_count.get())
+        self._is_default = settings.max_request_memory is None
+        self.limit = settings.max_request_memory or self._default
+        self._patience = settings.patience.stall
+        self._timers = timers
+        self._timer: Timer | None = None
+        self._ticked_at = -inf
+        self._is_crowded = False
+        self._until_look = self._since_survey = 0
+        self._surveyed_use = self._promised = 0
+        self._surveyed_share = 0.0
+        self._waiting: dict[Claim, None] = {}
+        self._admitted: dict[Claim, None] = {}
+        self._stalled: dict[CallStream, tuple[int, int]] = {}
+        """The buffered bytes of each half-received message, and the ticks for which they have not changed."""
+        self._warnings = LogRateLimiter(OUTAGE)
+        self._errors = LogRateLimiter(OUTAGE)
+
+    # --- called for connections and calls ---
+
+    def note(self, size: int) -> None:
+        """Note that requests have grown by ``size`` bytes. May end calls."""
+        if size > 0:
+            self._since_survey += size
+            self._until_look -= size
+            if self._until_look < 0:
+                self._look()
+
+    def claim_of(self, stream: CallStream) -> Claim | None:
+        """Return the account of a stream's call, or None if it has no open call."""
+        call = self.calls.get(stream)
+        return None if call is None else call._open_claim()
+
+    def has_room(self, claim: Claim, size: int) -> bool:
+        """Return whether a large message may proceed. If not, ``claim.resume()`` is called when it may."""
+        if not (self._is_crowded or self._waiting) or claim.admitted_at is not None:
+            return True
+        if self.calls[claim.stream].cancelled:  # its handler is cleaning up
+            return True
+        if claim not in self._waiting:
+            claim.wanted, claim.waiting_since = size, self._timers.now()
+            self._waiting[claim] = None
+            self._survey_soon()
+        return False
+
+    def credit_for(self, stream: CallStream, size: int) -> int:
+        """Return how much credit to grant now for the ``size`` bytes that an HTTP/2 stream's message lacks."""
+        claim = self.claim_of(stream)
+        if claim is None or claim.promised:
+            return size
+        if not self.has_room(claim, size):
+            return 0
+        # Whoever announces messages and sends nothing must not be able to send them all at once, later.
+        if claim.admitted_at is None and self._promised and self._promised + size > self.limit * _RESERVE:
+            return min(size, _PIECE)
+        self._promise(claim, size)
+        return size
+
+    def settle(self, claim: Claim, decoded: int) -> None:
+        """Note that a handler has got a message of about ``decoded`` bytes, in place of its previous one."""
+        grown = decoded - claim.working
+        claim.decoded, claim.working, claim.admitted_at = decoded, 0, None
+        self._promise(claim, 0)
+        self._admitted.pop(claim, None)
+        self._waiting.pop(claim, None)
+        self.note(grown)
+        if self._waiting:
+            self._survey_soon()
+
+    def close(self, claim: Claim) -> None:
+        """Free the account of a call that has ended."""
+        claim.is_closed = True
+        self.settle(claim, 0)
+        claim.wake()
+
+    def _promise(self, claim: Claim, size: int) -> None:
+        self._promised += size - claim.promised
+        claim.promised = size
+
+    # --- looking ---
+
+    def _look(self) -> None:
+        """Look at the process, and survey the calls if there is a reason to."""
+        share = self._process.share_in_use()
+        at_most = self._surveyed_use + self._since_survey
+        if share is None:
+            may_be_short = at_most > self.limit
+        elif self._is_default:
+            may_be_short = share >= _CROWDED
+        else:
+            may_be_short = at_most > self.limit or share >= _DANGER
+        is_due = self._since_survey >= len(self.calls) * _BYTES_A_CALL
+        has_grown = (share or 0.0) >= self._surveyed_share + _QUICK_GROWTH
+        headroom = (_DANGER - (share or 0.0)) * self._default / _DEFAULT_SHARE
+        fewest, most = _LOOK_EVERY
+        self._until_look = max(fewest, min(most, int(headroom) // _EXPANSION, self.limit // 16))
+        if may_be_short and (is_due or has_grown):
+            self._act(share)
+
+    def _survey_soon(self) -> None:
+        self._survey_by(self._timers.now() + min(_TICK, len(self.calls) * _SECONDS_A_CALL))
+
+    def _survey_by(self, when: float) -> None:
+        if self._timer is not None:
+            if self._timer[0] <= when:
+                return
+            self._timers.cancel(self._timer)
+        self._timer = self._timers.add(when, self)
+
+    def expire(self) -> None:
+        """Survey the calls. Called by the timer."""
+        self._timer = None
+        self._act(self._process.share_in_use())
+
+    # --- acting ---
+
+    def _act(self, share: float | None) -> None:
+        now = self._timers.now()
+        self._reconsider(now)
+        survey = Survey(self.calls.values())
+        self._since_survey, self._surveyed_use, self._surveyed_share = 0, survey.used, share or 0.0
+        room = self.limit - survey.used
+        if self._is_default and share is not None:
+            room = max(room, int((_CROWDED - share) * self._default / _DEFAULT_SHARE))
+        self._is_crowded = room < 0
+        if self._is_crowded and self._warnings.count(now):
+            _log.warning(
+                "requests hold about %d MiB, above the budget of %d MiB; large messages wait "
+                "(ServerSettings.max_request_memory)",
+                survey.used >> 20,
+                self.limit >> 20,
+            )
+        if share is not None and share >= _DANGER:
+            self._end_largest(survey, now)
+        if now >= self._ticked_at + _TICK:
+            self._ticked_at = now
+            self._reset_stalled(survey, -room)
+        self._admit(survey, room, now)
+        if self._is_crowded or self._waiting:
+            self._survey_by(self._ticked_at + _TICK)
+        else:
+            self._stalled.clear()
+
+    def _reconsider(self, now: float) -> None:
+        """Withdraw the admission of messages whose decoding has not started. Those before them may have expanded."""
+        for claim in [claim for claim in self._admitted if claim.is_reading and not claim.working]:
+            del self._admitted[claim]
+            claim.admitted_at, claim.waiting_since = None, now
+            self._waiting[claim] = None
+
+    def _end_largest(self, survey: Survey, now: float) -> None:
+        # A budget below the default does not make requests the cause of the danger.
+        excess = survey.worst - max(self.limit, self._default)
+        if excess <= 0:
+            return
+        largest = survey.largest_first()
+        if self._errors.count(now):
+            _log.warning(
+                "the process is nearly out of memory; ending the calls that hold most, starting with those of %s",
+                largest[0].call.peer,
+            )
+        for holding in largest:
+            if excess <= 0:
+                return
+            excess -= holding.worst
+            _end(holding.call, _IN_DANGER)
+
+    def _reset_stalled(self, survey: Survey, excess: int) -> None:
+        before, self._stalled = self._stalled, {}
+        stalled = []
+        for stream, holding in survey.holdings.items():
+            if holding.buffered > SMALL and is_starved(stream):
+                buffered, ticks = before.get(stream, (0, 0))
+                ticks = ticks + 1 if buffered == holding.buffered else 0
+                self._stalled[stream] = holding.buffered, ticks
+                if ticks >= _STALLED_TICKS:
+                    stalled.append(holding)
+        stalled.sort(key=lambda holding: survey.by_connection[connection_of(holding.call._stream)], reverse=True)
+        for holding in stalled:
+            if excess <= 0:
+                return
+            excess -= holding.total
+            _end(holding.call, _STALLED)
+
+    def _admit(self, survey: Survey, room: int, now: float) -> None:
+        """Apply the three rules to the waiting messages."""
+        held = survey.by_connection
+        room -= sum(claim.wanted for claim in self._admitted)
+        is_moving = any(claim.is_reading or now < (claim.admitted_at or 0.0) + _TICK for claim in self._admitted)
+        served: set[object] = set()
+        # A message that has arrived comes first, since it needs no further buffer.
+        for claim in sorted(self._waiting, key=lambda claim: (not claim.is_reading, held[connection_of(claim.stream)])):
+            holding = survey.holdings.get(claim.stream)
+            if holding is None or holding.call.cancelled:
+                del self._waiting[claim]
+                claim.wake()
+                continue
+            connection = connection_of(claim.stream)
+            holds_little = held[connection] - holding.total <= self.limit * _LITTLE
+            # The handler drops its previous message when it gets this one.
+            replaces = claim.decoded >= claim.wanted
+            handlers_hold_little = survey.decoded - claim.decoded <= self.limit * _RESERVE
+            other_guests = survey.guests - (holding.total if claim.is_guest else 0)
+            if claim.wanted <= room:
+                claim.is_guest = False
+            elif holds_little and other_guests < self.limit * _RESERVE:
+                claim.is_guest = True
+                survey.guests += claim.wanted
+            elif is_moving or not (replaces or handlers_hold_little):
+                continue
+            room -= claim.wanted
+            held[connection] += claim.wanted
+            is_moving = True
+            served.add(connection)
+            del self._waiting[claim]
+            self._admitted[claim] = None
+            claim.admitted_at = now
+            claim.resume()
+        self._end_hopeless(served, now)
+
+    def _end_hopeless(self, served: set[object], now: float) -> None:
+        """End the waiting calls of connections on which no message was admitted for ``PeerTimeoutSettings.stall``."""
+        for claim in list(self._waiting):
+            if connection_of(claim.stream) in served:
+                claim.waiting_since = now
+            elif now >= claim.waiting_since + self._patience:
+                del self._waiting[claim]
+                _end(self.calls[claim.stream], _WAITED)
+                claim.wake()
+
+
+def _end(call: ServerStream[Any, Any], reason: str) -> None:
+    """Fail a call with RESOURCE_EXHAUSTED, which cancels its handler."""
+    call._stream.fail(Failure(Status.RESOURCE_EXHAUSTED, reason, urgent=True))

@@ -1,0 +1,71 @@
+"""What one call with large requests takes from the budget, and how it waits for more."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._rpc.reading.reading import Supervisor
+from orbit_net._rpc.transport.stream import Stream
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.server.memory.budget import RequestMemory
+    from orbit_net._rpc.server.stream import CallStream
+
+
+class Claim(Supervisor):
+    """The account of one call. Most calls never need one.
+
+    Attributes:
+        decoded: The estimated memory of the last large message that the handler has received.
+        working: The memory of the message that is being decompressed or decoded.
+        promised: The flow-control credit that was granted for the whole of the message that is arriving.
+        wanted: The size of the message that waits.
+        waiting_since: When it started to wait.
+        admitted_at: When the message was allowed to proceed although the budget is used, or None.
+        is_guest: Whether the call's memory comes from the reserve.
+        is_reading: Whether the message has arrived, and a task waits for its decoding.
+    """
+
+    def __init__(self, memory: RequestMemory, stream: CallStream) -> None:
+        self.stream = stream
+        self.decoded = self.working = self.promised = self.wanted = 0
+        self.waiting_since = inf
+        self.admitted_at: float | None = None
+        self.is_guest = False
+        self.is_reading = self.is_closed = False
+        self._memory = memory
+        self._changed = Signal()
+
+    def check(self) -> None:
+        if self.is_closed:
+            raise GRPCError(Status.CANCELLED, "the call has ended")
+
+    def has_room(self, size: int) -> bool:
+        self.check()
+        return self._memory.has_room(self, size)
+
+    async def room(self) -> None:
+        await self._changed.wait()
+
+    def holds(self, size: int) -> None:
+        grown, self.working = size - self.working, size
+        self._memory.note(grown)
+
+    def wake(self) -> None:
+        """Wake the task that waits in :meth:`room`."""
+        self._changed.set()
+
+    def resume(self) -> None:
+        """Let the message continue to arrive, or be decoded."""
+        self.wake()
+        stream = self.stream
+        if isinstance(stream, Stream):
+            wire = stream.connection.wire
+            state = wire.streams.get(stream.id)
+            if state is not None and state.wanted and wire.expect_message(stream.id):
+                stream.connection.wake_writer()

@@ -1,0 +1,116 @@
+"""The limits on this process's memory, and how much of them is in use."""
+
+from __future__ import annotations
+
+import mmap
+import os
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+worker_count: Final[ContextVar[int]] = ContextVar("orbit_net_workers", default=1)
+"""The number of servers among which ``serve_workers`` divides the memory."""
+
+
+class Limit(NamedTuple):
+    """A limit in bytes. ``used()`` returns the bytes that count against it, or raises if that is unknown."""
+
+    size: int
+    used: Callable[[], int]
+
+
+class _CgroupFiles(NamedTuple):
+    mount: str
+    limit: str
+    usage: str
+    reclaimable: str
+    """The keys of ``memory.stat`` for the page cache, which the kernel drops before it kills a process."""
+
+
+_VERSION_1: Final = _CgroupFiles(
+    "sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file total_active_file"
+)
+_VERSION_2: Final = _CgroupFiles("sys/fs/cgroup", "memory.max", "memory.current", "inactive_file active_file")
+_UNKNOWN: Final = (OSError, ValueError, LookupError)
+
+
+class ProcessMemory:
+    """The limits that apply to this process: of its cgroup, of its address space and data, and the machine's RAM.
+
+    Attributes:
+        size: The lowest limit in bytes, or None if the system tells none.
+    """
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        ram = list(_ram(root))
+        # A cgroup without a limit reports a huge one.
+        cgroups = [limit for limit in _cgroups(root) if all(limit.size < machine.size for machine in ram)]
+        self._limits = [*ram, *cgroups, *_rlimits(root)]
+        self.size = min((limit.size for limit in self._limits), default=None)
+
+    def share_in_use(self) -> float | None:
+        """Return the share in use of the limit that is nearest to being reached, or None if that is unknown."""
+        shares = []
+        for limit in self._limits:
+            with suppress(*_UNKNOWN):
+                shares.append(limit.used() / limit.size)
+        return max(shares, default=None)
+
+
+def _table(path: Path) -> dict[str, int]:
+    """Read a file with a name and a number on each line."""
+    rows = map(str.split, path.read_text("ascii").splitlines())
+    return {row[0]: int(row[1]) for row in rows}
+
+
+def _ram(root: Path) -> Iterator[Limit]:
+    def used() -> int:
+        kibibytes = _table(root / "proc/meminfo")
+        return (kibibytes["MemTotal:"] - kibibytes["MemAvailable:"]) * 1024
+
+    with suppress(AttributeError, *_UNKNOWN):  # Windows has no sysconf()
+        if (size := os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE) > 0:
+            yield Limit(size, used)
+
+
+def _rlimits(root: Path) -> Iterator[Limit]:
+    def used(column: int) -> int:
+        return int((root / "proc/self/statm").read_text("ascii").split()[column]) * mmap.PAGESIZE
+
+    with suppress(ImportError, AttributeError):
+        import resource  # noqa: PLC0415 - not on every system
+
+        for kind, column in ((resource.RLIMIT_AS, 0), (resource.RLIMIT_DATA, 5)):
+            size = resource.getrlimit(kind)[0]
+            if size > 0 and size != resource.RLIM_INFINITY:
+                yield Limit(size, partial(used, column))
+
+
+def _cgroups(root: Path) -> Iterator[Limit]:
+    """Yield the limits of the process's cgroup and of its ancestors. A container may see only the last of them."""
+    try:
+        lines = (root / "proc/self/cgroup").read_text("utf-8").splitlines()
+    except _UNKNOWN:
+        return
+    for line in lines:
+        controllers, _, name = line.partition(":")[2].partition(":")
+        if controllers and "memory" not in controllers.split(","):
+            continue
+        files = _VERSION_1 if controllers else _VERSION_2
+        group = PurePosixPath(name.lstrip("/"))
+        for each in (group, *group.parents):
+            folder = root / files.mount / each
+            with suppress(*_UNKNOWN):  # such as "max"
+                if size := int((folder / files.limit).read_text("ascii")):
+                    yield Limit(size, partial(_cgroup_usage, folder, files))
+
+
+def _cgroup_usage(folder: Path, files: _CgroupFiles) -> int:
+    statistics = _table(folder / "memory.stat")
+    cached = sum(statistics[key] for key in files.reclaimable.split())
+    return int((folder / files.usage).read_text("ascii")) - cached

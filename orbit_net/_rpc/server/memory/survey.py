@@ -1,0 +1,105 @@
+"""Adds up the memory that a server's open calls hold, for each connection."""
+# ruff: noqa: SLF001 - the memory of a call is not part of its public API
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit_net._rpc.codec.meter import SMALL
+from orbit_net._rpc.transport.stream import Stream
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit_net._rpc.server.call import ServerStream
+    from orbit_net._rpc.server.stream import CallStream
+
+_MESSAGE_OVERHEAD: Final = 48
+"""Bytes of the object that holds a buffered message. Tiny messages take ten times their flow-control credit."""
+_WORST_SMALL: Final = 64
+"""The most by which a small message expands. Its decoder counts nothing, so it is otherwise taken at its size."""
+_WORST_LARGE: Final = 4
+"""The most by which an estimate is too low: one character beyond U+FFFF makes a string take four bytes for each."""
+
+
+class Holding(NamedTuple):
+    """The bytes that one call holds: an estimate, and the ``worst`` case."""
+
+    call: ServerStream[Any, Any]
+    buffered: int
+    total: int
+    worst: int
+
+
+class Survey:
+    """The memory of the calls that have not been cancelled, at one moment. A cancelled one is about to free its own.
+
+    Attributes:
+        used: The estimated total.
+        worst: The total in the worst case.
+        decoded: The part of ``used`` that handlers hold, which no progress of other messages frees.
+        guests: The part of ``used`` that comes from the reserve.
+        by_connection: ``used`` for each connection.
+    """
+
+    def __init__(self, calls: Iterable[ServerStream[Any, Any]]) -> None:
+        self.holdings: dict[CallStream, Holding] = {}
+        self.used = self.worst = self.decoded = self.guests = 0
+        self.by_connection: Counter[object] = Counter()
+        for call in calls:
+            if not call.cancelled:
+                self._add(call)
+
+    def _add(self, call: ServerStream[Any, Any]) -> None:
+        stream, claim = call._stream, call._claim
+        buffered = total = _buffered(stream)
+        if claim is not None:
+            total += claim.working
+        if claim is None or call.message_size <= SMALL:
+            decoded = call.message_size
+            worst = total + decoded * _WORST_SMALL
+        else:
+            decoded = claim.decoded
+            worst = total + max(decoded, call.message_size * _WORST_LARGE)
+        total += decoded
+        self.holdings[stream] = Holding(call, buffered, total, worst)
+        self.used += total
+        self.worst += worst
+        self.decoded += decoded
+        self.by_connection[connection_of(stream)] += total
+        if claim is not None and claim.is_guest:
+            self.guests += total if claim.admitted_at is None else max(total, claim.wanted)
+
+    def largest_first(self) -> list[Holding]:
+        """Return the calls of the connection that may hold most, then those of the next; within one, the largest."""
+        worst: Counter[object] = Counter()
+        for stream, holding in self.holdings.items():
+            worst[connection_of(stream)] += holding.worst
+
+        def size(holding: Holding) -> tuple[int, int]:
+            return worst[connection_of(holding.call._stream)], holding.worst
+
+        return sorted(self.holdings.values(), key=size, reverse=True)
+
+
+def connection_of(stream: CallStream) -> object:
+    """Return an object that the calls of one connection share, in every protocol."""
+    return stream.connection.writer
+
+
+def _buffered(stream: Any) -> int:
+    """Return the bytes that have arrived and were not passed to the handler."""
+    size: int = stream._buffered
+    return size + len(stream.inbox) * _MESSAGE_OVERHEAD
+
+
+def is_starved(stream: Any) -> bool:
+    """Return whether a message is half received, and the client is free to send more of it."""
+    if not isinstance(stream, Stream):
+        return bool(stream._waiting and stream._buffered)
+    wire = stream.connection.wire
+    state = wire.streams.get(stream.id)
+    if state is None or not state.deframer.missing:
+        return False
+    return state.receive_window.available > 0 and wire.state.window.available > 0

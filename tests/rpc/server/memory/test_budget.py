@@ -1,0 +1,218 @@
+"""The budget of memory for requests, on virtual time."""
+
+import random
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+from orbit_net._rpc.http2.deframer import Deframer, pack_prefix
+from orbit_net._rpc.server.memory import budget
+from orbit_net._rpc.server.memory.survey import Survey
+from orbit_net.client import ChannelSettings
+from orbit_net.errors import RpcError
+from orbit_net.server import ServerSettings
+from orbit_net.status import Status
+from orbit_net.testing import virtual_time
+from support.batches import Batches, blob, chat, echo, rows, serving
+from support.rawpeer import raw_client, request_headers
+from support.seeding import SEED
+
+pytestmark = pytest.mark.anyio
+
+MIB = 2**20
+GZIP = ChannelSettings(compression="gzip")
+PROTOCOLS = ["grpc", "connect", "grpc-web"]
+
+
+@pytest.fixture(autouse=True)
+def process(monkeypatch):
+    """A process with a limit of 32 MiB, so a default budget of 8 MiB. A test sets the ``share`` in use."""
+    fake = SimpleNamespace(size=32 * MIB, share=0.1)
+    fake.share_in_use = lambda: fake.share
+    monkeypatch.setattr(budget, "ProcessMemory", lambda: fake)
+    return fake
+
+
+class Holder(Batches):
+    """Holds each large request until it is released."""
+
+    def __init__(self):
+        super().__init__()
+        self.held = 0
+        self.release = anyio.Event()
+
+    async def handle(self, request):
+        if len(request.blob) >= MIB or len(request.rows) > 1:
+            self.held += 1
+            await self.release.wait()
+        return rows(0)
+
+
+@asynccontextmanager
+async def crowd(count, *, limit=8 * MIB, request=None, **options):
+    """Start ``count`` large calls on one channel, and wait until nothing moves."""
+    site = SimpleNamespace(service=Holder(), statuses=[])
+
+    async def call(channel):
+        try:
+            await echo(channel, request or blob(MIB))
+            site.statuses.append(Status.OK)
+        except RpcError as error:
+            site.statuses.append(error.status)
+            site.error = error
+
+    server = serving(site.service, settings=ServerSettings(max_request_memory=limit), hang=500)
+    async with virtual_time(), server as (site.server, site.connect), anyio.create_task_group() as tasks:
+        site.channel = await site.connect(**options)
+        site.used = lambda: Survey(site.server._context.memory.calls.values()).used
+        for _ in range(count):
+            tasks.start_soon(call, site.channel)
+        await anyio.sleep(5)
+        yield site
+        site.service.release.set()
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+async def test_compressed_requests_above_the_budget_wait_and_then_succeed(protocol, caplog):
+    async with crowd(30, protocol=protocol, settings=GZIP) as site:
+        assert 8 <= site.service.held <= 14
+        assert site.used() < 15 * MIB
+    assert site.statuses == [Status.OK] * 30
+    assert "above the budget of 8 MiB" in caplog.text
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+async def test_uploads_above_the_budget_stay_with_the_client_and_then_succeed(protocol):
+    async with crowd(16, protocol=protocol, request=blob(3 * MIB)) as site:
+        assert site.used() < 24 * MIB
+    assert site.statuses == [Status.OK] * 16
+
+
+async def test_decoded_size_counts_and_not_that_on_the_wire():
+    async with crowd(8, request=rows(8_000)) as site:  # 1.5 MB in all
+        assert site.service.held <= 5
+    assert site.statuses == [Status.OK] * 8
+
+
+async def test_small_calls_and_a_modest_connection_do_not_wait():
+    async with crowd(30, settings=GZIP) as site:
+        began = anyio.current_time()
+        await echo(site.channel, blob(30_000))
+        assert anyio.current_time() == began
+        await echo(await site.connect(), blob(MIB - 1))
+        assert anyio.current_time() < began + 0.1
+        assert not site.statuses
+
+
+async def test_waiting_ends_with_a_status_that_names_the_setting():
+    async with crowd(30, settings=GZIP) as site:
+        waiting = 30 - site.service.held
+        await anyio.sleep(50)
+        assert not site.statuses
+        await anyio.sleep(10)
+        assert site.statuses == [Status.RESOURCE_EXHAUSTED] * waiting
+        assert "max_request_memory" in site.error.message
+
+
+async def test_default_budget_acts_only_when_the_process_fills_up(process):
+    async with crowd(30, limit=None, settings=GZIP) as site:
+        assert site.service.held == 30
+    process.share = 0.6
+    async with crowd(30, limit=None, settings=GZIP) as site:
+        assert site.service.held <= 14
+    assert site.statuses == [Status.OK] * 30
+
+
+async def test_default_budget_applies_by_its_estimate_where_the_process_cannot_be_measured(process):
+    process.share = None
+    async with crowd(30, limit=None, settings=GZIP) as site:
+        assert site.service.held <= 14
+
+
+async def test_in_danger_the_connection_that_holds_most_loses_calls(process, caplog):
+    async with crowd(30, limit=None, settings=GZIP) as site, chat(await site.connect()) as other:
+        await other.send_message(blob(500_000))
+        await other.recv_message()
+        process.share = 0.95
+        await other.send_message(blob(500_000), end=True)
+        await other.recv_message()
+        await anyio.sleep(1)
+        assert site.statuses.count(Status.RESOURCE_EXHAUSTED) >= 22
+        assert site.used() <= 8 * MIB
+    assert "nearly out of memory" in caplog.text
+
+
+async def test_small_requests_that_expand_are_ended_in_danger(process):
+    process.share = 0.95
+    async with crowd(40, limit=None, request=rows(1_400), settings=GZIP) as site:
+        assert site.statuses.count(Status.RESOURCE_EXHAUSTED) >= 30
+
+
+async def test_full_process_ends_no_calls_while_requests_are_not_the_cause(process):
+    process.share = 0.99
+    async with crowd(1, limit=None) as site:
+        assert site.service.held == 1
+    assert site.statuses == [Status.OK]
+
+
+@pytest.mark.parametrize(("limit", "survivors"), [(100_000, 2), (MIB, 4)])
+async def test_half_received_messages_are_reset_only_above_the_budget(limit, survivors):
+    async with virtual_time(), raw_client(settings=ServerSettings(max_request_memory=limit)) as (server, peer):
+        for stream_id in (1, 3, 5, 7):
+            await peer.send(peer.headers(stream_id, request_headers()), peer.data(stream_id, pack_prefix(0, 200_000)))
+            await peer.send(*[peer.data(stream_id, bytes(16_000))] * 3)
+        await anyio.sleep(8)
+        assert len(server._context.memory.calls) == 4
+        await anyio.sleep(5)
+        assert len(server._context.memory.calls) == survivors
+
+
+def test_partial_message_costs_what_has_arrived():
+    tracemalloc = pytest.importorskip("tracemalloc")
+    deframer, data = Deframer(4 * MIB), pack_prefix(0, 4 * MIB) + bytes(MIB + 1)
+    tracemalloc.start()
+    try:
+        deframer.feed(data, 0, len(data), [])
+        assert tracemalloc.get_traced_memory()[0] < 1.2 * MIB
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", [None, 100_000, 4 * MIB])
+@pytest.mark.parametrize("seed", range(3))
+async def test_honest_uploads_all_succeed_and_below_the_budget_none_waits(seed, limit, process, caplog):
+    """Many uploads at once, streams that pause, and data that compresses a thousandfold."""
+    process.size = 2**32
+    chance = random.Random(f"{SEED}-{seed}")
+
+    async def measure(request):
+        await anyio.sleep(0.1)
+        return blob(len(request.blob) % 251)
+
+    async def upload(channel, sizes, pause):
+        began = anyio.current_time()
+        if len(sizes) == 1:
+            assert await echo(channel, blob(sizes[0])) == blob(sizes[0] % 251)
+        else:
+            async with chat(channel) as call:
+                for size in sizes:
+                    await call.send_message(blob(size))
+                    assert await call.recv_message() == blob(size % 251)
+                    await anyio.sleep(pause)
+                await call.end()
+        if limit is None:
+            assert anyio.current_time() - began < len(sizes) * (0.11 + pause)
+
+    server = serving(Batches(measure), settings=ServerSettings(max_request_memory=limit), hang=5_000)
+    async with virtual_time(), server as (_, connect), anyio.create_task_group() as tasks:
+        for _ in range(5):
+            protocol = chance.choice(PROTOCOLS)
+            channel = await connect(protocol=protocol, settings=chance.choice([None, GZIP]))
+            for _ in range(6):
+                count = chance.choice([1, 3]) if protocol == "grpc" else 1
+                sizes = [chance.choice([10, 50_000, chance.randrange(4_000_000)]) for _ in range(count)]
+                tasks.start_soon(upload, channel, sizes, chance.choice([0, 90 if limit is None else 2]))
+    assert limit is not None or not caplog.records

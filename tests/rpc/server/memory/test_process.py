@@ -1,0 +1,84 @@
+"""The limits of the process, read from files as Linux has them."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from orbit_net._rpc.server.memory.process import ProcessMemory, worker_count
+from orbit_net.errors import ConfigurationError
+from orbit_net.server import Server, ServerSettings
+
+MIB = 2**20
+
+
+def process_with(root, files):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(str(text))
+    return ProcessMemory(root)
+
+
+def test_limit_of_an_ancestor_cgroup_applies_and_page_cache_is_not_in_use(tmp_path):
+    process = process_with(
+        tmp_path,
+        {
+            "proc/self/cgroup": "0::/pod/container\n",
+            "sys/fs/cgroup/pod/container/memory.max": "max\n",
+            "sys/fs/cgroup/pod/memory.max": 100 * MIB,
+            "sys/fs/cgroup/pod/memory.current": 90 * MIB,
+            "sys/fs/cgroup/pod/memory.stat": f"anon 1\ninactive_file {30 * MIB}\nactive_file {10 * MIB}\n",
+        },
+    )
+    assert (process.size, process.share_in_use()) == (100 * MIB, 0.5)
+
+
+def test_container_of_cgroup_version_1_sees_its_limit_at_the_root(tmp_path):
+    process = process_with(
+        tmp_path,
+        {
+            "proc/self/cgroup": "5:cpu:/docker/abc\n4:memory:/docker/abc\n",
+            "sys/fs/cgroup/memory/memory.limit_in_bytes": 200 * MIB,
+            "sys/fs/cgroup/memory/memory.usage_in_bytes": 50 * MIB,
+            "sys/fs/cgroup/memory/memory.stat": "total_inactive_file 0\ntotal_active_file 0\n",
+        },
+    )
+    assert (process.size, process.share_in_use()) == (200 * MIB, 0.25)
+
+
+@pytest.mark.posix("sysconf")
+def test_without_a_cgroup_limit_the_ram_counts(tmp_path):
+    files = {"proc/self/cgroup": "4:memory:/\n", "sys/fs/cgroup/memory/memory.limit_in_bytes": 2**63 - 4096}
+    process = process_with(tmp_path, files)
+    assert 0 < process.size <= os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    assert process.share_in_use() is None
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces RLIMIT_AS")
+def test_default_budget_is_a_quarter_of_the_address_space():
+    program = """
+import resource
+resource.setrlimit(resource.RLIMIT_AS, (2**30, 2**30))
+from orbit_net.server import Server
+memory = Server([])._context.memory
+print(memory.limit, 0 < memory._process.share_in_use() < 1)
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == [str(2**28), "True"]
+
+
+@pytest.mark.posix("sysconf")
+def test_workers_divide_the_default_budget():
+    whole = Server([])._context.memory.limit
+    token = worker_count.set(4)
+    try:
+        assert Server([])._context.memory.limit == whole // 4
+    finally:
+        worker_count.reset(token)
+
+
+@pytest.mark.parametrize("value", [0, -1, 1.5, "1 GiB"])
+def test_invalid_budget_is_rejected(value):
+    with pytest.raises(ConfigurationError, match="max_request_memory"):
+        ServerSettings(max_request_memory=value)
