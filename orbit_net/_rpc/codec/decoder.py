@@ -110,7 +110,7 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
         with source.block("if unknown is None:"):
             source.line(assignment(source, cls, "_unknown_fields", "b''"))
         with source.block("elif unknown.__class__ is list:"):
-            source.line("message._unknown_fields = b''.join(unknown)")
+            source.line("message._unknown_fields = " + ("join(unknown)" if counted else "b''.join(unknown)"))
         if missing := " or ".join(f"{local[field.name]} is None" for field in fields if field.required):
             # A later piece of the message may still bring the field: the whole is checked at the end.
             with source.block(f"if {missing}:"):

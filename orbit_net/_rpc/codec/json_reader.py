@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 
 
 _NEGATIVE_ZERO: Final = re.compile(r"-0(?![\d.eE])")
+_LONG_TEXT: Final = 1_048_576
+"""Characters from which the numbers of a text can take 50 ms to parse."""
 _UNITS_AN_OBJECT: Final = 4
 """The work of parsing one JSON object, for the meter."""
 
@@ -81,7 +83,7 @@ def load_json(cls: Any, text: str | bytes) -> Any:
             text = text.decode(json.detect_encoding(text))
         is_signed = "-0" in text and _NEGATIVE_ZERO.search(text) is not None
         if len(text) > SMALL and (meter := current_meter.get()) is not None:
-            return _new_decoder(partial(_metered_unique, meter), is_signed=is_signed).decode(text)
+            return _metered_decoder(meter, len(text), is_signed=is_signed).decode(text)
         return (_SIGNED_DECODER if is_signed else _DECODER).decode(text)
     except json.JSONDecodeError as error:
         raise JsonSyntaxError(f"{cls.__name__}: invalid JSON: {error.msg}", error.doc, error.pos) from None
@@ -113,13 +115,25 @@ def _signed_integer(text: str) -> float:
     return -0.0 if text == "-0" else int(text)
 
 
-def _new_decoder(make_object: Callable[[list[tuple[str, Any]]], Any], *, is_signed: bool) -> json.JSONDecoder:
-    parse_int = _signed_integer if is_signed else None
-    return json.JSONDecoder(object_pairs_hook=make_object, parse_constant=_reject_constant, parse_int=parse_int)
+def _float(text: str) -> float:
+    return float(text)
 
 
-_DECODER: Final = _new_decoder(_unique, is_signed=False)
-_SIGNED_DECODER: Final = _new_decoder(_unique, is_signed=True)
+def _metered_decoder(meter: Meter, size: int, *, is_signed: bool) -> json.JSONDecoder:
+    """Return a parser that reports its objects. It is in C, and releases the GIL only in a Python function."""
+    is_long = size > _LONG_TEXT
+    return json.JSONDecoder(
+        object_pairs_hook=partial(_metered_unique, meter),
+        parse_constant=_reject_constant,
+        parse_int=_signed_integer if is_signed or is_long else None,
+        parse_float=_float if is_long else None,
+    )
+
+
+_DECODER: Final = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=_reject_constant)
+_SIGNED_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_unique, parse_constant=_reject_constant, parse_int=_signed_integer
+)
 """Slower, for the rare text with ``-0``: C++ and Go write a negative zero so, and an int has no sign for it."""
 
 

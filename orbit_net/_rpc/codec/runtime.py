@@ -14,7 +14,7 @@ from operator import index
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.meter import before_user_code, metered_budget, report
+from orbit_net._rpc.codec.meter import BATCH, before_user_code, metered_budget, report
 from orbit_net._rpc.codec.times import EPOCH, duration_parts, duration_value, timestamp_parts, timestamp_value
 
 if TYPE_CHECKING:
@@ -45,6 +45,7 @@ __all__ = [
     "fixed",
     "gather",
     "index",
+    "join",
     "lengths",
     "octets",
     "pack_fixed",
@@ -98,6 +99,9 @@ budget: Final = partial(repeat, True)
 
 UNNAMED_BLOCKS: Final = 8
 """The :class:`Blocks` of an enum value without a name, which is a new object with a dictionary."""
+
+_JOINED_TOGETHER: Final = 2_048
+"""Unknown fields that are joined in the time of a batch of work."""
 
 _FIVE: Final = Struct("5B").pack
 _SIX: Final = Struct("6B").unpack_from
@@ -454,6 +458,17 @@ def pieces(message: Any, state: list[Any]) -> Pieces:
     return found
 
 
+def join(parts: list[bytes]) -> bytes:
+    """Return ``b"".join(parts)``. For a million parts that takes 80 MB, and cannot be interrupted."""
+    if len(parts) <= _JOINED_TOGETHER:
+        return b"".join(parts)
+    runs = []
+    for start in range(0, len(parts), _JOINED_TOGETHER):
+        report(BATCH)
+        runs.append(b"".join(parts[start : start + _JOINED_TOGETHER]))
+    return b"".join(runs)
+
+
 def finish(state: list[Any]) -> bool:
     """Join what :func:`pieces` has left. Return whether a required field was missing, which a decoder marks by None."""
     incomplete = False
@@ -461,6 +476,6 @@ def finish(state: list[Any]) -> bool:
         if message is None:
             incomplete = True
         else:
-            message._unknown_fields = b"".join(message._unknown_fields)
+            message._unknown_fields = join(message._unknown_fields)
     del state[1:]
     return incomplete

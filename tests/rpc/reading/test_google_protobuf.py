@@ -1,0 +1,45 @@
+"""Large messages of google.protobuf's classes, with each of its parsers."""
+
+import pytest
+
+from support.programs import output_of
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+from functools import partial
+
+import anyio
+from google.protobuf.descriptor_pb2 import FileDescriptorProto as File
+
+from orbit_net._rpc.reading.lanes import Sender
+from orbit_net._rpc.reading.reading import Reading
+from orbit_net.codec import Codec
+
+sent = File(message_type=[{"name": f"Row{number}"} for number in range(40_000)])
+
+
+async def main():
+    decode = partial(Codec().decode, message_type=File)
+    reading, message, polls = Reading(sent.SerializeToString(), decode, Sender("request", "", "")), None, 0
+    while message is None:
+        polls += 1
+        with anyio.move_on_after(0):
+            message = await reading.finish()
+    print(message == sent, polls)
+
+
+anyio.run(main)
+"""
+
+
+@pytest.mark.parametrize(
+    ("implementation", "mode", "fewest", "most"),
+    [("upb", "auto", 1, 1), ("python", "always", 30, 10_000), ("python", "off", 2, 10_000)],
+)
+def test_parser_in_python_yields_and_that_in_c_does_not(monkeypatch, implementation, mode, fewest, most):
+    monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", implementation)
+    monkeypatch.setenv("ORBIT_NET_PB2_CODEC", mode)
+    is_equal, polls = output_of(PROGRAM)
+    assert is_equal == "True"
+    assert fewest <= int(polls) <= most
