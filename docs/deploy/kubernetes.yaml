@@ -16,6 +16,7 @@ data:
 
     [directory]
     kind = "raft"
+    protected = true    # only nodes write the cluster's own keys and leases
 
     [raft]
     election_timeout = ["500ms", "1s"]

@@ -11,12 +11,11 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import capable
-from orbit_net._cluster.auth.member_gate import MemberGate, is_member
+from orbit_net._cluster.node.proven_members import ProvenMembers
 from orbit_net._rpc.interceptors.authentication import caller_identity
 from orbit_net._rpc.interceptors.bearer import BearerToken
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net.errors import ConfigurationError
-from orbit_net.model import NodeId
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -24,6 +23,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.interceptor import Interceptor
+    from orbit_net.model import NodeId
     from orbit_net.server import ServerStream
 
     Call = ServerStream[Any, Any]
@@ -47,6 +47,19 @@ def _check_interceptor(authenticate: Callable[..., object]) -> None:
         raise ConfigurationError("BearerToken is for clients: pass authenticate=BearerAuthentication(verify)")
 
 
+def warn_if_unprotected(parts: NodeParts) -> None:
+    """Log a warning if every authenticated client may write the cluster's own keys in this node's key space."""
+    config = parts.config
+    serves_keyspace = config.has_raft and parts.state_machine is None
+    authorizes = config.security is not None and config.security.authorize is not None
+    if serves_keyspace and not config.directory.protected and not authorizes:
+        _log.warning(
+            "any client with a token can stop the cluster through the key space of %s, for example by revoking the "
+            "nodes' leases: set directory.protected = true, or restrict the key space with authorize",
+            parts.node_id,
+        )
+
+
 class ClientGate:
     """Passes the calls of clients through ``authenticate``, and logs when a later interceptor rejects a peer."""
 
@@ -60,7 +73,7 @@ class ClientGate:
             )
         self._parts = parts
         self._authenticate = authenticate
-        self._gate = MemberGate(parts.node_id, self._belongs, parts.config.security)
+        self._members = ProvenMembers(parts)
         self._rejections = LogRateLimiter(OUTAGE)
 
     async def __call__(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
@@ -83,16 +96,6 @@ class ClientGate:
                 )
             raise
 
-    def _belongs(self, node: NodeId) -> bool:
-        return self._parts.members.is_member(node) or bool(self._parts.directory.knows(node))
-
     def _member(self, call: Call) -> NodeId | None:
         """Return the member that calls a built-in service. For the application's services, every caller is a client."""
-        parts, peer = self._parts, call.peer
-        if parts.config.security is None or not is_essential(call.method):
-            return None
-        proved = [peer.identity] if isinstance(peer.identity, NodeId) else []
-        for node in (*proved, *parts.members.addresses(), *(info.id for info in parts.directory.nodes)):
-            if is_member(self._gate, peer, node):
-                return node
-        return None
+        return self._members.find(call.peer) if is_essential(call.method) else None

@@ -248,6 +248,12 @@ def _has_endpoints(endpoints: tuple[str, ...], kind: str) -> str | None:
     return None
 
 
+def _can_protect(protected: object, kind: str, raft: object) -> str | None:
+    if not protected or kind != "etcd" or raft:
+        return None
+    return "directory.protected has no effect on an external etcd: remove it, and restrict the prefix with etcd's roles"
+
+
 def _has_database(password: str | None, postgres: str | None) -> str | None:
     return None if password is None or postgres else "state.password is set, but state.postgres is missing"
 
@@ -257,6 +263,7 @@ _RULES: Final[tuple[tuple[tuple[str, ...], Callable[..., str | None]], ...]] = (
     (("node.advertise", "node.name", "node.listen", "peers"), _reachable),
     (("node.data", "node.raft", "directory.kind"), _has_data_folder),
     (("directory.endpoints", "directory.kind"), _has_endpoints),
+    (("directory.protected", "directory.kind", "node.raft"), _can_protect),
     (("state.password", "state.postgres"), _has_database),
 )
 """Rules over several keys. An error is reported for the first key of its rule."""

@@ -19,7 +19,7 @@ from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._cluster.actors.actor_type import is_typed
-from orbit_net._cluster.node.client_gate import ClientGate
+from orbit_net._cluster.node.client_gate import ClientGate, warn_if_unprotected
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
 from orbit_net._cluster.node.operator_service import OperatorService
@@ -135,6 +135,7 @@ class OrbitNode(Openable):
         parts.features.append(self._standby)
         if (interceptors or authenticate is not None) and isinstance(interceptors, list | tuple):  # else Server raises
             interceptors = [ClientGate(parts, authenticate), *interceptors]
+        self._authenticates = authenticate is not None
         self.server = channelz.add(self._new_server(services, interceptors, channelz))
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
@@ -287,6 +288,8 @@ class OrbitNode(Openable):
         if isinstance(self.directory, PeerDirectory):
             await self.directory.join(info)  # a static directory never blocks
         _log.info("%s is listening on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})
+        if self._authenticates:
+            warn_if_unprotected(self._parts)
         self._tasks.start_soon(self._readiness.run)
         for feature in self._parts.features:
             feature.start(self._tasks)

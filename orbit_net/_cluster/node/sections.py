@@ -139,6 +139,11 @@ class DirectorySettings(_Section):
     rebalance: bool = key(
         Flag(), "with `raft` or `etcd`, hand durable actors to a node that joins or returns", default=True
     )
+    protected: bool = key(
+        Flag(),
+        "keep clients from writing the cluster's own keys and leases in the built-in key space; needs `[security]`",
+        default=False,
+    )
 
     @property
     def tls(self) -> TlsConfig | None:

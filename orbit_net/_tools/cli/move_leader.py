@@ -9,6 +9,7 @@ from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_output import print_json
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member, find_member, leader, members_of
 from orbit_net._tools.cli.parameters import Json
+from orbit_net.errors import RpcError
 from orbit_net.proto.etcdserverpb import MoveLeaderRequest, MoveLeaderResponse
 from orbit_net.proto.etcdserverpb.services import MaintenanceStub
 
@@ -39,5 +40,12 @@ async def _move(target: str, name: str, connection: ConnectionOptions) -> tuple[
     async with any_member(target, connection) as channel:
         member = find_member(await members_of(channel, connection), name)
         async with leader(channel, connection) as (leading, before):
-            stub = MaintenanceStub(leading, **connection.for_calls())
-            return before, member.id, await stub.move_leader(MoveLeaderRequest(target_id=member.id))
+            request = MoveLeaderRequest(target_id=member.id)
+            try:
+                answer = await MaintenanceStub(leading, **connection.for_calls()).move_leader(request)
+            except RpcError as error:
+                if leading is channel or "directory.protected" not in (error.message or ""):
+                    raise
+                # TARGET may be the node on this machine. Unlike etcd, it forwards the request to the leader.
+                answer = await MaintenanceStub(channel, **connection.for_calls()).move_leader(request)
+            return before, member.id, answer

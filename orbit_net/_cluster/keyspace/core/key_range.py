@@ -11,3 +11,9 @@ def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
     if not range_end:
         return key, key + b"\0"
     return key, None if range_end == b"\0" else range_end
+
+
+def overlaps(prefix: bytes, key: bytes, range_end: bytes) -> bool:
+    """Return whether a range reaches into the keys that start with ``prefix``."""
+    start, end = bounds(key, range_end)
+    return start.startswith(prefix) or (start < prefix and (end is None or end > prefix))

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.auth.member_gate import check_authorized, is_member
-from orbit_net._cluster.directory.etcd.client import end_of
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
-from orbit_net._cluster.keyspace.core.key_range import bounds
+from orbit_net._cluster.keyspace.core.key_range import overlaps
 from orbit_net._cluster.keyspace.forwarding import SENT_ON
 from orbit_net._cluster.raft.consensus import check_running
 from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
@@ -22,6 +21,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
+    from orbit_net._cluster.keyspace.services.protection import Protection
     from orbit_net.net import Peer
     from orbit_net.proto.etcdserverpb import TxnRequest
     from orbit_net.raft import RaftConsensus
@@ -43,6 +43,8 @@ class Guard:
         self.security = security = consensus.recognition.security
         self._gate = MemberGate(consensus.node_id, consensus.recognition.lists, security)
         self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
+        self.protection: Protection | None = None
+        """The further checks of writes, on a node with ``directory.protected``."""
 
     def restrict(self, prefix: bytes, allows: Callable[[Peer], bool]) -> None:
         """Reserve the keys under ``prefix`` for the peers that ``allows`` accepts, if the cluster has security."""
@@ -52,10 +54,8 @@ class Guard:
         """Return why the current call may not read or write a range of keys, or None if it may."""
         if self._private is None or self.security is None:
             return None
-        (prefix, allows), (start, end) = self._private, bounds(key, range_end)
-        if start >= end_of(prefix) or (end is not None and end <= prefix):
-            return None
-        if allows(current_call().peer):
+        prefix, allows = self._private
+        if not overlaps(prefix, key, range_end) or allows(current_call().peer):
             return None
         return (
             f"etcdserver: permission denied: the keys under {prefix.decode()} hold the state of actors, and require "

@@ -67,6 +67,7 @@ class KeyValueService(Guarded, KvBase):
         """Write a key."""
         check_put(request)
         self._guard.check(request.key)
+        self._check_put(request)
         self._check_space()
         return await self._route.propose(request, lambda channel, options: KvStub(channel).put(request, **options))
 
@@ -97,12 +98,16 @@ class KeyValueService(Guarded, KvBase):
         for operation in operations:
             if operation.request_delete_range is not None:
                 self._check_deletion(operation.request_delete_range)
+            if operation.request_put is not None:
+                self._check_put(operation.request_put)
         if any(operation.request_put is not None for operation in operations):
             self._check_space()
         return await self._route.propose(request, lambda channel, options: KvStub(channel).txn(request, **options))
 
     async def compact(self, request: CompactionRequest) -> CompactionResponse:
         """Discard the history before a revision."""
+        if self._guard.protection is not None:  # the nodes read the directory and backups in pages, at one revision
+            self._guard.protection.check_operator("compact the history")
         return await self._route.propose(request, lambda channel, options: KvStub(channel).compact(request, **options))
 
     def _check_size(self, request: RangeRequest) -> None:
@@ -113,8 +118,14 @@ class KeyValueService(Guarded, KvBase):
                 text = f"etcdserver: {count} keys are too many for one response; set a limit of at most {_MAX_KEYS}"
                 raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
 
+    def _check_put(self, request: PutRequest) -> None:
+        if self._guard.protection is not None:
+            self._guard.protection.check_put(request)
+
     def _check_deletion(self, request: DeleteRangeRequest) -> None:
-        """Reject a deletion whose response would have more keys than that of a read may."""
+        """Reject a deletion of protected keys, or one whose response would have more keys than that of a read may."""
+        if self._guard.protection is not None:
+            self._guard.protection.check_deletion(request)
         if request.prev_kv and request.range_end:
             count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
             if count > _MAX_KEYS:
@@ -123,4 +134,6 @@ class KeyValueService(Guarded, KvBase):
 
     def _check_space(self) -> None:
         if self._keyspace.versions.size > self._max_size:
+            raise GRPCError(*NO_SPACE)
+        if self._guard.protection is not None and self._guard.protection.is_over_client_quota(self._max_size):
             raise GRPCError(*NO_SPACE)

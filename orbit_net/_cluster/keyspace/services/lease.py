@@ -69,15 +69,26 @@ class LeaseService(Guarded, LeaseBase):
         """Create a lease, with a random ID if the request has none."""
         if request.ttl > _MAX_TTL:
             raise GRPCError(*LEASE_TOO_LONG)
+        self._check(request.id)
         # Choose the ID before proposing, because applying a command must be deterministic.
-        number = request.id or 1 + self._random.getrandbits(62)
+        number = request.id or self._new_id()
         request = LeaseGrantRequest(ttl=max(request.ttl, self._least), id=number)
         return await self._route.propose(
             request, lambda channel, options: LeaseStub(channel).lease_grant(request, **options)
         )
 
+    def _new_id(self) -> int:
+        protection = self._guard.protection
+        reserved = None if protection is None else protection.reserved_lease(self._random)
+        return reserved or 1 + self._random.getrandbits(62)
+
+    def _check(self, lease: int) -> None:
+        if self._guard.protection is not None:
+            self._guard.protection.check_lease(lease)
+
     async def lease_revoke(self, request: LeaseRevokeRequest) -> LeaseRevokeResponse:
         """Revoke a lease and delete its keys."""
+        self._check(request.id)
         return await self._route.propose(
             request, lambda channel, options: LeaseStub(channel).lease_revoke(request, **options)
         )
@@ -86,6 +97,7 @@ class LeaseService(Guarded, LeaseBase):
         """Renew a lease for each request on the stream."""
         with outside_stream_limit(stream):
             async for request in stream:
+                self._check(request.id)  # renewing a dead node's lease would keep its actors from moving
                 await stream.send_message(await self._keep_alive(request))
 
     async def _keep_alive(self, request: LeaseKeepAliveRequest) -> LeaseKeepAliveResponse:

@@ -91,6 +91,8 @@ class MaintenanceService(Guarded, MaintenanceBase):
 
     async def move_leader(self, request: MoveLeaderRequest) -> MoveLeaderResponse:
         """Transfer leadership to another member."""
+        if self._guard.protection is not None:  # Raft accepts no proposal during a transfer
+            self._guard.protection.check_operator("move the leader")
 
         async def here() -> MoveLeaderResponse:
             target = self._members.find(request.target_id)

@@ -13,9 +13,12 @@ from typing import TYPE_CHECKING, Final, cast
 import anyio
 
 from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._cluster.directory.etcd.keys import Keys
+from orbit_net._cluster.keyspace.services.protection import Protection
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.node.features.raft_probe import CatchUp, RaftProbe
 from orbit_net._cluster.node.peer_probe import peer_reports, peer_statuses
+from orbit_net._cluster.node.proven_members import ProvenMembers
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.state import state_keys
 from orbit_net._cluster.raft.consensus import position
@@ -118,6 +121,8 @@ class RaftFeature(Feature):
 
         server = KeyspaceServer(self.raft, keys, addresses=dict(parts.members.peers))
         server._guard.restrict(state.root, may_access_state)  # noqa: SLF001 - not public
+        if parts.config.directory.protected:
+            server._guard.protection = _new_protection(parts, keys, operators)  # noqa: SLF001 - not public
         cluster = server._cluster  # noqa: SLF001 - not public
         cluster.removal_objection = lambda node: parts.members.removal_objection(node)
         cluster.check_operator = operators.check_operator  # a client that could add itself would pass as a member
@@ -301,6 +306,23 @@ class RaftFeature(Feature):
                 except ProposalDropped as error:
                     _log.debug("%s", error)
             await anyio.sleep(_PAUSE)
+
+
+def _new_protection(parts: NodeParts, keys: Keyspace, operators: OperatorService) -> Protection:
+    config, members = parts.config, ProvenMembers(parts)
+    if config.security is None:
+        raise ConfigurationError(
+            "directory.protected needs [security], by which the node recognizes its peers: set security.secrets"
+        )
+    return Protection(
+        keys,
+        prefix=f"{config.directory.prefix}/".encode(),
+        nodes=Keys(config.directory.prefix, config.node.namespace).nodes,
+        # The node's own machine is not enough: behind a local proxy, every client comes from there.
+        is_member=lambda peer: members.find(peer) is not None,
+        is_operator=operators.is_operator,
+        refusal=members.gate.refusal,
+    )
 
 
 def _successors(raft: RaftConsensus) -> list[NodeId]:

@@ -1,0 +1,112 @@
+"""The rules of a node's ``directory.protected``, which keep clients of the key space from stopping the cluster.
+
+The node that receives a client's request checks it, and then forwards it to the leader in its own name. That node may
+be behind the leader, so a rule should not depend on the stored keys. Keys are recognized by their prefix. A node's
+lease has no key yet when it is granted, so it is recognized by its ID, which comes from a reserved range.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.directory.etcd.client import end_of
+from orbit_net._cluster.keyspace.core.key_range import overlaps
+from orbit_net.server import current_call
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from random import Random
+
+    from grpclib.exceptions import GRPCError
+
+    from orbit_net._cluster.keyspace.core.keyspace import Keyspace
+    from orbit_net.net import Peer
+    from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest
+
+
+_LEASE_BITS: Final = 48
+"""Random bits of a member's lease ID. A client that picks random IDs itself hits the range once in 32,768 grants."""
+_FIRST_RESERVED: Final = 2**63 - 2**_LEASE_BITS
+"""The reserved IDs are the largest. Those that the key space picks for clients end at 2**62."""
+_CLIENT_SHARE: Final = 0.75
+"""The part of the storage quota up to which clients may write. A node that cannot write cannot register."""
+
+
+class Protection:
+    """Checks the current call of the key space. Each check raises PERMISSION_DENIED.
+
+    Args:
+        keyspace: This node's state.
+        prefix: The prefix of the cluster's own keys.
+        nodes: The prefix of the nodes' registrations.
+        is_member: Returns whether a peer is authenticated as a node of the cluster.
+        is_operator: Returns whether a peer is a member, or on this node's machine.
+        refusal: Logs the rejection of a peer, and returns the error for it.
+    """
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        *,
+        prefix: bytes,
+        nodes: bytes,
+        is_member: Callable[[Peer], bool],
+        is_operator: Callable[[Peer], bool],
+        refusal: Callable[[Peer, str], GRPCError],
+    ) -> None:
+        self._keyspace = keyspace
+        self._prefix = prefix
+        self._nodes = nodes
+        self._is_member = is_member
+        self._is_operator = is_operator
+        self._refusal = refusal
+
+    def check_put(self, request: PutRequest) -> None:
+        """Check the key, and the lease that it is attached to."""
+        self._check_keys(request.key, b"")
+        self.check_lease(request.lease)
+
+    def check_deletion(self, request: DeleteRangeRequest) -> None:
+        """Check the whole range, whether or not it holds a key of the cluster now."""
+        self._check_keys(request.key, request.range_end)
+
+    def _check_keys(self, key: bytes, range_end: bytes) -> None:
+        if overlaps(self._prefix, key, range_end) and not self._comes_from_member():
+            raise self._denied(
+                f"only the cluster's nodes may write the keys under {self._prefix.decode()}",
+                "use other keys, or authenticate as a node",
+            )
+
+    def check_lease(self, lease: int) -> None:
+        """Check a request that grants, renews or revokes a lease, or attaches a key to it. 0 stands for no lease."""
+        if lease and not self._comes_from_member() and self._belongs_to_nodes(lease):
+            raise self._denied(
+                f"the lease {lease:x} is reserved for the cluster's nodes", "grant a lease without choosing its ID"
+            )
+
+    def _belongs_to_nodes(self, lease: int) -> bool:
+        if lease >= _FIRST_RESERVED:
+            return True
+        # While the protection is being turned on node by node, some leases still have ordinary IDs.
+        registrations = self._keyspace.versions.range(self._nodes, end_of(self._nodes))
+        return any(pair.lease == lease for pair in registrations)
+
+    def reserved_lease(self, random: Random) -> int | None:
+        """Return the ID for a member's new lease, or None if the caller is a client."""
+        return _FIRST_RESERVED + random.getrandbits(_LEASE_BITS) if self._comes_from_member() else None
+
+    def is_over_client_quota(self, max_size: int) -> bool:
+        """Return whether the caller is a client, and the rest of the quota ``max_size`` is kept for the nodes."""
+        return self._keyspace.versions.size > _CLIENT_SHARE * max_size and not self._comes_from_member()
+
+    def check_operator(self, action: str) -> None:
+        """Check a request that changes no key, but stops the nodes' own requests if it is repeated."""
+        if not self._is_operator(current_call().peer):
+            raise self._denied(f"only operators may {action}", "use a node's certificate, or call 127.0.0.1 on a node")
+
+    def _comes_from_member(self) -> bool:
+        return self._is_member(current_call().peer)
+
+    def _denied(self, rule: str, remedy: str) -> GRPCError:
+        reason = f"etcdserver: permission denied: {rule} (directory.protected); {remedy}"
+        return self._refusal(current_call().peer, reason)

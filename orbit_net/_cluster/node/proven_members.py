@@ -1,0 +1,34 @@
+"""Identifies the peers of a node that are authenticated as members of its cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.auth.member_gate import MemberGate, is_member
+from orbit_net.model import NodeId
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.net import Peer
+
+
+class ProvenMembers:
+    """Finds the member behind a peer. A removed node counts while it is in the directory, to hand over its actors."""
+
+    def __init__(self, parts: NodeParts) -> None:
+        self._parts = parts
+        self.gate = MemberGate(parts.node_id, self._belongs, parts.config.security)
+
+    def _belongs(self, node: NodeId) -> bool:
+        return self._parts.members.is_member(node) or bool(self._parts.directory.knows(node))
+
+    def find(self, peer: Peer) -> NodeId | None:
+        """Return the member that ``peer`` is authenticated as. Without ``[security]`` there is none."""
+        parts = self._parts
+        if parts.config.security is None:
+            return None
+        proved = [peer.identity] if isinstance(peer.identity, NodeId) else []
+        for node in (*proved, *parts.members.addresses(), *(info.id for info in parts.directory.nodes)):
+            if is_member(self.gate, peer, node):
+                return node
+        return None
