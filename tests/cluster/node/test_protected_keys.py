@@ -202,6 +202,21 @@ async def test_removed_node_keeps_its_lease_to_hand_over_its_actors():
             assert await renew(channel, removed.directory._membership.incarnation.lease) == [30]
 
 
+@pytest.mark.slow
+async def test_new_node_registers_once_it_has_been_added():
+    async with three_nodes() as nodes:
+        [port] = free_ports(1)
+        config = replace(
+            nodes[0].config,
+            node=replace(nodes[0].config.node, name="d", joins=True),
+            peers={**nodes[0].config.peers, "d": f"127.0.0.1:{port}"},
+        )
+        async with OrbitNode(config) as new, Channel(nodes[0].address, interceptors=[TOKEN]) as channel:
+            await ClusterStub(channel).member_add(pb.MemberAddRequest(peer_ur_ls=[f"http://{new.address}"]))
+            await new.wait_ready()
+            assert (await KvStub(channel).range(NODES)).count == 4
+
+
 async def test_members_lease_is_protected_before_it_has_a_key_and_members_write_beyond_the_clients_quota(monkeypatch):
     config = lone_node(protected=True)
     as_node = config.security.introduced(NodeId("a"), ChannelSettings())
