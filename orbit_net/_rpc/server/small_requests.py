@@ -1,4 +1,4 @@
-"""The size limit of the built-in methods that anyone may call: health checks, and the handshake between nodes."""
+"""The size limit of the built-in methods that anyone may call: health checks, reflection and the nodes' handshake."""
 
 from __future__ import annotations
 

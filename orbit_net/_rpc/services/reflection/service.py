@@ -5,9 +5,12 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
+from anyio.lowlevel import checkpoint
+
 from orbit_net._base.public import set_module
 from orbit_net._rpc.server.descriptors import described_files, service_names
 from orbit_net._rpc.server.service import Service
+from orbit_net._rpc.server.small_requests import with_small_requests
 from orbit_net._rpc.services.reflection.index import FileIndex
 from orbit_net.proto.grpc.reflection import v1, v1alpha
 from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionBase
@@ -49,7 +52,8 @@ class Reflection(Service):
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handlers of both versions."""
-        return {path: handler for version in self._versions for path, handler in version.__mapping__().items()}
+        mapping = {path: handler for version in self._versions for path, handler in version.__mapping__().items()}
+        return with_small_requests(mapping)  # a request holds one name, and each response repeats the request
 
     @cached_property
     def index(self) -> FileIndex:
@@ -86,6 +90,8 @@ async def _converse(stream: ServerStream[Any, Any], known: Reflection, messages:
     conversation = _Conversation(known, messages)
     async for request in stream:
         await stream.send_message(conversation.answer(request))
+        # Reflection is exempt from overload control, and a few bytes of requests can ask for megabytes.
+        await checkpoint()
 
 
 class _Conversation:

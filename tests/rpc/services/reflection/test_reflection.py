@@ -1,10 +1,12 @@
 """Server reflection as its clients see it, in both versions of the service."""
 
+import anyio
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from grpclib.const import Cardinality, Handler
 
 from orbit_net.client import Channel
+from orbit_net.errors import RpcError
 from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.proto.grpc.reflection import v1, v1alpha
 from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionStub
@@ -137,3 +139,32 @@ def test_reflection_indexes_explicitly_given_extra_files():
     reflection = Reflection([GrpcHealthService(HealthRegistry())], files=[file.SerializeToString()])
     assert reflection.index.extending("grpc.health.v1.HealthCheckRequest", 5) == "x.proto"
     assert "3 services" in repr(reflection)
+
+
+async def test_reflection_rejects_a_large_request_instead_of_repeating_it():
+    async with Server([Reflection([])]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target) as channel:
+            request = v1.ServerReflectionRequest(host="h" * 10_000, list_services="")
+            with pytest.raises(RpcError, match="RESOURCE_EXHAUSTED"):
+                await anext(aiter(ServerReflectionStub(channel).server_reflection_info([request])))
+
+
+async def test_reflection_yields_to_other_tasks_between_requests_that_have_already_arrived():
+    events = []
+
+    class Buffered:
+        async def __aiter__(self):
+            for _ in range(10):
+                yield v1.ServerReflectionRequest(list_services="")
+
+        async def send_message(self, message):
+            events.append("response")
+
+    async def other():
+        events.append("other")
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(other)
+        await Reflection([])._versions[0].server_reflection_info(Buffered())
+    assert events.index("other") <= 2
