@@ -10,13 +10,13 @@ from opentelemetry.trace import SpanKind, StatusCode, get_tracer, set_span_in_co
 
 import orbit_net
 from orbit_net._base.fork import fork_safe_lock
-from orbit_net._base.log.escape import shortened
 from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.public import set_module
 from orbit_net.status import Status
 from orbit_net.telemetry.invocation_traces import InvocationTraces
 from orbit_net.telemetry.raft_traces import RaftTraces
+from orbit_net.telemetry.status_text import span_description
 from orbit_net.telemetry.trace_context import TraceFields, Untraced, declined
 from orbit_net.telemetry.transaction_traces import TransactionTraces
 
@@ -253,7 +253,7 @@ def _end(span: Span, status: Status, message: str | None) -> None:
     if status is Status.OK:
         span.set_status(StatusCode.OK)
     else:
-        span.set_status(StatusCode.ERROR, f"{status.name}: {shortened(message)}" if message else status.name)
+        span.set_status(StatusCode.ERROR, span_description(status, message))
     span.end()
 
 
