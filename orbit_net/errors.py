@@ -55,7 +55,7 @@ from grpclib.exceptions import ProtocolError as GrpclibProtocolError
 from h2.errors import ErrorCodes
 from multidict import CIMultiDict, CIMultiDictProxy, MultiDictProxy
 
-from orbit_net._base.log.escape import printable
+from orbit_net._base.log.escape import LONGEST_RECORD, printable, shortened
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -119,7 +119,7 @@ def _blank(cls: type[Exception]) -> Exception:
 class OrbitError(Exception):
     """The base class of all orbit_net exceptions.
 
-    ``str(error)`` escapes control characters, so it is safe for logs and terminals. Attributes such as
+    ``str(error)`` escapes control characters and cuts a huge text, so it is safe for logs. Attributes such as
     :attr:`RpcError.message` hold the peer's text unchanged. The static methods are factories for code that raises these
     errors itself, such as a :class:`~orbit_net.directory.NodeResolver`.
     """
@@ -127,7 +127,7 @@ class OrbitError(Exception):
     retryable: bool = False
 
     def __str__(self) -> str:
-        return printable(super().__str__())
+        return printable(shortened(super().__str__(), LONGEST_RECORD))
 
     def __reduce__(self) -> tuple[Any, ...]:
         # The default calls the class with `args`, which hold the formatted text and not the constructor's arguments.

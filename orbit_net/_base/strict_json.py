@@ -78,7 +78,7 @@ def unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     for name, value in pairs:
         if name in fields:
-            raise ValueError(f"an object has the field {name!r} twice")
+            raise ValueError(f"an object has the field {name[:200]!r} twice")
         fields[name] = value
     return fields
 

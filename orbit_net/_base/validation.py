@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from grpclib.metadata import Deadline
 
-from orbit_net._base.log.escape import printable, without_keys
+from orbit_net._base.log.escape import LONGEST_RECORD, printable, quoted, without_keys
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ def shown(value: object, longest: int = 500) -> str:
     Never raises: it is used in error handlers, where a failing ``__repr__`` would take down a whole channel.
     """
     try:
-        text = without_keys(repr(value))
+        text = without_keys(quoted(value, LONGEST_RECORD))
     except Exception:  # noqa: BLE001 - even an int of 5,000 digits raises
         return f"<{type(value).__name__} that cannot be printed>"
     return printable(text if len(text) <= longest else f"{text[:longest]}…")

@@ -5,6 +5,7 @@ import unicodedata
 
 import pytest
 
+from orbit_net._base.log import escape
 from orbit_net._base.log.escape import printable
 from orbit_net._base.validation import invalid_argument, shown
 from orbit_net.errors import ConnectionLost, InvocationFailed, OrbitError, OrbitTimeout, RpcError
@@ -89,3 +90,19 @@ def test_unprintable_repr_of_a_user_value_is_escaped():
             return EVIL
 
     assert shown(Rude()) == HARMLESS
+
+
+@pytest.mark.parametrize("value", ["a'\n" * 99, b"\0" * 99, "short", 5, None])
+def test_quoted_is_the_start_of_the_repr(value):
+    assert escape.quoted(value) == repr(value)[:80]
+
+
+def test_escaping_runs_python_code_once_for_each_distinct_character(monkeypatch):
+    escaped = []
+    monkeypatch.setattr(escape, "_escape", lambda one: escaped.append(one) or "?")
+    assert escape.printable("a\0b\n\t" * 100, "\t") == "a?b?\t" * 100
+    assert sorted(escaped) == ["\0", "\n"]
+
+
+def test_cut_inside_the_credentials_of_a_url_keeps_none_of_them():
+    assert escape.shortened("see https://ann:password@host", 20) == "see https://… (17 more characters)"

@@ -1,4 +1,10 @@
-"""Escaping of control and invisible characters in untrusted text, for logs, terminals and generated comments."""
+"""Cutting and escaping of untrusted text, for logs, errors, terminals and generated comments.
+
+A peer's text may be as long as a message, and escaping multiplies its size and takes seconds. So it is cut first. The
+code that writes an error or a log line need not remember that, because each place where text leaves the library cuts
+it: the log filter, ``str()`` of an ``OrbitError``, a call's trailers and a span's description. Only ``repr`` runs
+before those, so use :func:`quoted` or ``shown`` for a peer's value, and not ``{value!r:.80}``, which cuts afterwards.
+"""
 
 from __future__ import annotations
 
@@ -20,20 +26,33 @@ Not compiled at import, since most programs never need it.
 """
 _LONGEST: Final = 16_384
 """Characters of a peer's text that are recorded: all that fit into the trailers of a call, by default."""
+LONGEST_RECORD: Final = 8 * _LONGEST
+"""Characters of a whole log message or error. A peer's text fits, also after it was cut and escaped."""
 
 
-def shortened(text: str) -> str:
+def shortened(text: str, longest: int = _LONGEST) -> str:
     """Return as much of ``text`` as a log record or a span should hold. Call this before you escape it."""
-    if len(text) <= _LONGEST:
+    if len(text) <= longest:
         return text
-    return f"{text[:_LONGEST]}… ({len(text) - _LONGEST} more characters)"
+    # A URL that is cut before its "@" may end in a password, which the log filter would not recognize.
+    kept = re.sub(r"://[^\s/?#]*\Z", "://", text[:longest])
+    return f"{kept}… ({len(text) - len(kept)} more characters)"
+
+
+def quoted(value: object, longest: int = 80) -> str:
+    """Return the first ``longest`` characters of ``repr(value)``. Text and bytes are cut before they are escaped."""
+    if type(value) is str or type(value) is bytes:
+        value = value[:longest]
+    return repr(value)[:longest]
 
 
 def printable(text: str, keep: str = "") -> str:
     """Return ``text`` with control and invisible characters as Python escapes, except those in ``keep``. Idempotent."""
     if text.isprintable():
         return text
-    return re.sub(_CONTROL, lambda found: found[0] if found[0] in keep else _escape(found[0]), text)
+    # Python code runs for each distinct character, and not for each occurrence.
+    controls = re.findall(_CONTROL, "".join(set(text).difference(keep)))
+    return text.translate({ord(one): _escape(one) for one in controls}) if controls else text
 
 
 def _escape(character: str) -> str:

@@ -1,4 +1,4 @@
-"""A log filter that prevents log injection and redacts credentials.
+"""A log filter that prevents log injection, cuts huge texts and redacts credentials.
 
 It is attached to the package's loggers, so it applies to every handler and format.
 """
@@ -11,7 +11,7 @@ import traceback
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.log.escape import printable, without_keys
+from orbit_net._base.log.escape import LONGEST_RECORD, printable, quoted, shortened, without_keys
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 HIDDEN: Final = "***"
 """The replacement for a secret."""
 _SECRET: Final = re.compile(
-    r"(?P<scheme>\b[a-z][a-z0-9+.-]*://)[^\s/?#]*@"  # the user and the password of a URL
+    # Only the end of the scheme is matched: each "a" of "a.a.a.a" would start one, which takes quadratic time.
+    r"(?P<scheme>[a-z0-9+.-]://)[^\s/?#]*@"  # the user and the password of a URL
     r"|(?P<kind>\b(?:bearer|basic) +)[^\s'\"]{5,}[\w.~+/=-]"  # RFC 9110 §11.4, and tokens with ``:`` or ``|``
     r"|-----BEGIN [A-Z ]*PRIVATE KEY-----",
     re.IGNORECASE,
@@ -47,24 +48,28 @@ LOGGERS: Final = (
     "orbit_net.transactions",
 )
 """Every logger of the package. Each needs the filter, because child loggers do not inherit filters."""
+_LONGEST_ARGUMENT: Final = 20_000
+"""Characters of one argument. Several fit into a record, and a text that was shortened already is not cut again."""
 _HANDLER_WAIT: Final = 0.05
 """Seconds after which a logging handler that another thread is using counts as locked."""
 
 
 class PrintableRecords(logging.Filter):
-    """Escapes control characters and redacts secrets in a record's message, extra fields and traceback."""
+    """Cuts, escapes and redacts a record's message, extra fields and traceback."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Sanitize the record in place. Never drops it."""
+        if isinstance(record.args, tuple):  # cut each, so that the end of the message survives, and before a %r
+            record.args = tuple(shortened(one, _LONGEST_ARGUMENT) if type(one) is str else one for one in record.args)
         try:
             message = record.getMessage()
         except Exception:  # noqa: BLE001 - the handler hits the same error and reports it
             return True
-        if (clean := _clean(message)) is not message:
-            record.msg, record.args = clean, None
         for name, value in vars(record).items():
             if type(value) is str:
                 setattr(record, name, _clean(value))
+        if (clean := _clean(message)) is not message:
+            record.msg, record.args = clean, None
         if record.exc_info and record.exc_info[1] is not None:
             record.exc_text = _traceback(record.exc_info[1])
         return True
@@ -121,12 +126,15 @@ def _hide(found: re.Match[str]) -> str:
 
 
 def _clean(text: str) -> str:
-    return without_secrets(printable(text))
+    return without_secrets(printable(shortened(text, LONGEST_RECORD)))
 
 
 def _traceback(error: BaseException) -> str | None:
     """Return a sanitized traceback, or None if the formatter's own needs no change."""
-    said = {text for one in _chain(error) for text in _texts(one) if not text.isprintable() or _SECRET.search(text)}
+    texts = {text for one in _chain(error) for text in _texts(one)}
+    if sum(map(len, texts)) > LONGEST_RECORD:
+        return _short_traceback(error)
+    said = {text for text in texts if not text.isprintable() or _SECRET.search(text)}
     if not said:
         return None
     trace = "".join(traceback.format_exception(error)).removesuffix("\n")
@@ -136,8 +144,21 @@ def _traceback(error: BaseException) -> str | None:
     return without_secrets(printable(trace, "\n\t"))
 
 
+def _short_traceback(error: BaseException) -> str:
+    """Return the tracebacks of a chain or group, innermost first, with each exception's text cut and on one line.
+
+    :func:`traceback.format_exception` takes the whole text, and in a group it indents each of its lines.
+    """
+    parts = []
+    for one in reversed(list(_chain(error))):
+        frames = "".join(traceback.format_tb(one.__traceback__))
+        text = printable(shortened(" ".join(_texts(one))))
+        parts.append(f"Traceback (most recent call last):\n{frames}{type(one).__qualname__}: {text}")
+    return without_secrets(printable("\n\n".join(parts), "\n\t"))
+
+
 def _chain(error: BaseException) -> Iterator[BaseException]:
-    """Yield the exception, its causes and contexts, and the members of groups."""
+    """Yield the exceptions that a traceback shows: this one, its causes and contexts, and the members of groups."""
     seen: set[int] = set()
     waiting: list[BaseException | None] = [error]
     while waiting:
@@ -146,7 +167,7 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
             continue
         seen.add(id(one))
         yield one
-        waiting += (one.__cause__, one.__context__)
+        waiting += (one.__cause__, None if one.__suppress_context__ else one.__context__)
         if isinstance(one, BaseExceptionGroup):
             waiting += one.exceptions
 
@@ -154,6 +175,9 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
 def _texts(error: BaseException) -> Iterator[str]:
     for said in (error, *getattr(error, "__notes__", ())):
         try:
-            yield str(said)
+            if type(said) is KeyError and len(said.args) == 1:  # its text is the repr of a key, often a peer's
+                yield quoted(said.args[0], LONGEST_RECORD + 1)
+            else:
+                yield str(said)
         except Exception:  # noqa: BLE001 - traceback prints a placeholder
             continue

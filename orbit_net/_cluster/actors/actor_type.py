@@ -10,6 +10,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net.errors import ConfigurationError, InvocationFailed
 
@@ -267,7 +268,7 @@ class ActorType:
 
     def lacks(self, method: str) -> str:
         """Return the error message for an unknown method, with the list of known ones."""
-        return f"there is no method {method!r}; {self.name} has {', '.join(sorted(self._methods))}"
+        return f"there is no method {quoted(method, 200)}; {self.name} has {', '.join(sorted(self._methods))}"
 
     def bind(self, invocation: Invocation) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
         """Parse and validate an invocation's arguments, and return the positional and the named ones.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from orbit_net._base.log.escape import quoted
 from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeInfo, NodeInfoConverter
@@ -34,5 +35,5 @@ def decode_node(data: bytes) -> NodeInfo:
         raise DecodeError(f"NodeInfoProto.url: {error}") from None
     # Reject targets such as unix:/run/docker.sock, which would point at the reader's own machine.
     if not isinstance(address, TcpAddress):
-        raise DecodeError(f"NodeInfoProto.url: {info.url!r} is not a TCP host")
+        raise DecodeError(f"NodeInfoProto.url: {quoted(info.url, 200)} is not a TCP host")
     return info

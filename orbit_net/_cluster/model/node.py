@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Self
 from uuid import UUID, uuid4
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.known_hash import Hashed
 from orbit_net.errors import ConfigurationError
@@ -36,7 +37,7 @@ class NodeId(Hashed):
         if not _BRACKETS.isdisjoint(self.key) or not _BRACKETS.isdisjoint(self.namespace):
             raise ConfigurationError(f"the node id {self.namespace}:{self.key} must not contain parentheses")
         if ":" in self.namespace:
-            raise ConfigurationError(f"the namespace {self.namespace!r} must not contain a colon")
+            raise ConfigurationError(f"the namespace {quoted(self.namespace, 200)} must not contain a colon")
 
     @classmethod
     def generate(cls, namespace: str = _DEFAULT_NAMESPACE, *, random: Random | None = None) -> Self:

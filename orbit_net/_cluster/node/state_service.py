@@ -75,6 +75,8 @@ class StateService(StateServiceBase):
         store, limit = self._store(), min(request.page_size or MAX_PAGE, MAX_PAGE)
         if request.prefix and not request.type:
             raise GRPCError(Status.INVALID_ARGUMENT, "a key prefix needs an actor type")
+        if len(request.type) + len(request.prefix) > MAX_ID:  # no ID starts with this, and escaping it takes seconds
+            return ListActorsResponse()
         with _reading():
             if await self._is_unused():
                 return ListActorsResponse()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net.errors import CodecError, ConfigurationError, DecodeError, EncodeError
@@ -120,7 +121,7 @@ def _node_of(fields: dict[str, Any]) -> NodeId:
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise TypeError(f"expected a string, got {value!r}")
+        raise TypeError(f"expected a string, got {quoted(value)}")
     return value
 
 

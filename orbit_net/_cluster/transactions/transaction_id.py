@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Self
 from uuid import UUID, uuid4
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.known_hash import Hashed
 from orbit_net.errors import ConfigurationError
@@ -50,7 +51,7 @@ class TransactionId(Hashed):
         given: Any = self.id
         text = given.lower() if isinstance(given, str) else ""
         if _UUID.fullmatch(text) is None:
-            raise ConfigurationError(f"TransactionId.id is {self.id!r}; it must be a UUID in its text form")
+            raise ConfigurationError(f"TransactionId.id is {quoted(self.id)}; it must be a UUID in its text form")
         object.__setattr__(self, "id", text)
         if not isinstance(self.coordinator, NodeId):
             raise ConfigurationError(f"TransactionId.coordinator is {self.coordinator!r}; it must be a NodeId")

@@ -16,6 +16,7 @@ from decimal import Decimal
 from operator import index
 from typing import Any, Final
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError
 from orbit_net._rpc.codec.fields import LARGEST_FLOAT, RANGES, camel_case
 from orbit_net._rpc.codec.runtime import Blocks, Broken, boolean, octets, spend
@@ -50,7 +51,7 @@ class Invalid(Exception):
 
 def unexpected(expected: str, value: Any) -> Invalid:
     """Return the error for a value of the wrong type or form."""
-    return Invalid(f"expected {expected}, not {_JSON_TYPES.get(type(value)) or format(repr(value), '.80')}")
+    return Invalid(f"expected {expected}, not {_JSON_TYPES.get(type(value)) or quoted(value)}")
 
 
 # --- reading ---------------------------------------------------------------------------------------
@@ -96,7 +97,7 @@ def _read_integer(kind: str, value: Any) -> int:
         raise unexpected("an integer", value)
     low, high = RANGES[kind]
     if not low <= number <= high:
-        raise Invalid(f"{value!r:.80} is out of range for {kind} ({low} to {high})")
+        raise Invalid(f"{quoted(value)} is out of range for {kind} ({low} to {high})")
     if number != int(number):
         raise unexpected("an integer", value)
     return int(number)
@@ -264,5 +265,5 @@ def write_field_mask(paths: list[str]) -> str:
     """Return the paths of a FieldMask as one string."""
     for path in paths:
         if "," in path or _snake_case(camel_case(path)) != path:
-            raise Invalid(f"the path {path!r:.80} does not round-trip through FieldMask's lowerCamelCase JSON form")
+            raise Invalid(f"the path {quoted(path)} does not round-trip through FieldMask's lowerCamelCase JSON form")
     return ",".join(map(camel_case, paths))

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.log.escape import shortened
 from orbit_net._base.validation import shown
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net._rpc.http2.compression import accept_header
@@ -30,6 +31,8 @@ _MIN_MESSAGE: Final = 1_024
 """Bytes of a truncated status message that are kept whenever they fit."""
 _MAX_ESCAPED: Final = 4
 """The multiple of the client's limit up to which a message is escaped, so that the log can name its exact size."""
+_MAX_MESSAGE: Final = 262_144
+"""Characters of a status message for a client without a limit, as with Connect. At worst this many take 0.1 s."""
 _CONTINUATION: Final = (b"8", b"9", b"A", b"B")
 """First hex digits of UTF-8 continuation bytes."""
 
@@ -76,6 +79,8 @@ def conclude(
     over = ""
     if limit is not None and message and len(message) > _MAX_ESCAPED * limit:
         message, over = message[: _MAX_ESCAPED * limit], "over "
+    if message:
+        message = shortened(message, _MAX_MESSAGE)
     fields = [*_status_fields(status, message, details), *extra]
     lost: tuple[str, str] | None = None
     if limit is not None and (size := template.size + list_size(fields)) > limit:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NotRequired, get_args, 
 
 import betterproto2
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._cluster.actors.actor_type import StoredAs, name_of
 from orbit_net._cluster.actors.durable.attributes import is_kept, shared_attributes
 from orbit_net._cluster.actors.durable.compiled import compiled
@@ -110,8 +111,8 @@ def _check_tag(layout: Layout, value: Any) -> None:
 
 def renamed(tag: str, expected: str) -> Mismatch:
     """Return the error for a value that was written as a class which its annotation does not have."""
-    advice = f"if that class was renamed, mark it with @stored_as({tag!r:.80})"
-    return Mismatch(f"expected {expected}, but it was written as {tag!r:.80}; {advice}")
+    advice = f"if that class was renamed, mark it with @stored_as({quoted(tag)})"
+    return Mismatch(f"expected {expected}, but it was written as {quoted(tag)}; {advice}")
 
 
 def _object_reader(
@@ -140,7 +141,7 @@ def _object_reader(
                 _check_tag(layout, value)
             unknown = {key: one for key, one in value.items() if key not in known} or None
             if unknown and visitor.get() is None:
-                raise Mismatch(f"{name} has no field {next(iter(unknown))!r:.80}")
+                raise Mismatch(f"{name} has no field {quoted(next(iter(unknown)))}")
         if len(given) != len(readers) and not needed <= given.keys():
             missing = next(keys[one] for one in required if one not in given)
             raise Mismatch(f"the field {missing!r} of {name} is missing")
@@ -312,7 +313,7 @@ def of_typed_dict(kind: Any, fields: Mapping[str, Converter]) -> Converter:
 
     def encode(value: Any) -> Any:
         if isinstance(value, dict) and not value.keys() <= fields.keys():
-            raise Mismatch(f"{kind.__name__} has no field {next(one for one in value if one not in fields)!r:.80}")
+            raise Mismatch(f"{kind.__name__} has no field {quoted(next(one for one in value if one not in fields))}")
         written = write(value)[0]
         if (active := visitor.get()) is not None:
             active.encoded(layout, value, written)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from grpclib.const import Status
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json, read_own_json, write_unicode_json
 from orbit_net._cluster.actors.durable.archive import fitted, state_size
 from orbit_net._cluster.actors.durable.conversion import Mismatch
@@ -133,7 +134,7 @@ def _changed(parts: Parts, repair: Repair, definition: ActorDefinition | None, a
             raise _Rejected(Status.FAILED_PRECONDITION, reason)
         if name not in reminders and not unreadable:
             known = ", ".join(map(repr, list(reminders)[:10])) or "none"
-            raise _Rejected(Status.NOT_FOUND, f"it has no reminder {name!r}; it has {known:.500}")
+            raise _Rejected(Status.NOT_FOUND, f"it has no reminder {quoted(name, 200)}; it has {known:.500}")
         reminders = {other: one for other, one in reminders.items() if other != name}
     lost = {part: cause for part, cause in unreadable.items() if part not in removed}
     return parts._replace(state=state, reminders=reminders, unreadable=lost)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, checked, visitor, within
@@ -98,7 +99,7 @@ def _zone_of(text: str) -> ZoneInfo | None:
     try:
         return None if key is None else ZoneInfo(key)
     except (LookupError, ValueError, OSError):
-        raise Mismatch(f"this node does not have the time zone {key!r:.80}; install the package tzdata") from None
+        raise Mismatch(f"this node does not have the time zone {quoted(key)}; install the package tzdata") from None
 
 
 def _read_time(text: str) -> time:

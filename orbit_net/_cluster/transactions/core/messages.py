@@ -7,6 +7,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Seconds, invalid_argument, seconds, settle
@@ -176,7 +177,7 @@ class TransactionOperation:
         """
         given = self.compensation_data
         if not isinstance(given, dict) or not isinstance(given.get("action"), str):
-            text = f"the compensation of operation {self.operation_id!r} has no action: {given!r}"
+            text = f"the compensation of operation {quoted(self.operation_id)} has no action: {quoted(given)}"
             raise ConfigurationError(text)
         data = {name: value for name, value in given.items() if name != "action"}
         return TransactionOperation(operation_id, self.target_actor, given["action"], data)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare, StateKind, TransactionState
 from orbit_net._cluster.transactions.core.step import News, Outgoing
@@ -137,7 +138,7 @@ class Transaction:
     def add(self, operation: TransactionOperation) -> None:
         """Add an operation. Raises :class:`TransactionRefused` for a duplicate ID or two keys with the same text."""
         if operation.operation_id in self.operations:
-            raise TransactionRefused(f"duplicate operation ID {operation.operation_id!r}")
+            raise TransactionRefused(f"duplicate operation ID {quoted(operation.operation_id, 200)}")
         name = as_text(operation.target_actor)
         known = self.participants.setdefault(name, operation.target_actor)
         if known != operation.target_actor:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from betterproto2 import encode_varint
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.functions import DEPTH
 from orbit_net._rpc.codec.json_values import read_field_mask
@@ -68,7 +69,7 @@ def _leaves(schema: ApiSchema, message: str, value: Any, outer: tuple[str, ...])
             # The JSON reader skips an unknown name, and the mask would then clear the field.
             for each in inner.values() if isinstance(inner, dict) else inner if isinstance(inner, list) else [inner]:
                 if isinstance(each, str) and each not in schema.enums.get(field.target, ()):
-                    raise ParseError(f"{field.name}: {each!r:.80} is not a value of the enum {field.target}")
+                    raise ParseError(f"{field.name}: {quoted(each)} is not a value of the enum {field.target}")
         yield ".".join((*outer, field.name))
 
 
