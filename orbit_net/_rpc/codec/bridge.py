@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeVar, cast
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.fields import fields_of
 from orbit_net._rpc.codec.google_pools import find_descriptor, google
@@ -106,7 +107,7 @@ def apply_mask(
     for path in paths:
         # The C extension reads a name only up to a null character.
         if "\0" in path or not field_mask(paths=[path]).IsValidForDescriptor(merged.DESCRIPTOR):
-            raise ValueError(f"the field mask path {path!r:.80} names no field of {merged.DESCRIPTOR.full_name}")
+            raise ValueError(f"the field mask path {quoted(path)} names no field of {merged.DESCRIPTOR.full_name}")
     values = _convert(source, type(merged))
     field_mask(paths=paths).MergeMessage(values, merged, replace_message_field, replace_repeated_field)
     if merged is not target:

@@ -11,6 +11,7 @@ from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.failures import UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import SCALAR_NAMES
@@ -127,7 +128,7 @@ def _fill_fields(message: Any, found: Mapping[Any, Any], depth: int, lenient: bo
         if (field := fields.get(key) or _extension(message.DESCRIPTOR, key)) is None:
             if lenient:
                 continue
-            raise Invalid(f"unknown field {key!r:.80}", UnknownFieldError)
+            raise Invalid(f"unknown field {quoted(key)}", UnknownFieldError)
         if field.number in seen:
             raise Invalid(f"the field {field.json_name} is given twice, under different names")
         seen.add(field.number)
@@ -186,7 +187,7 @@ def _fill_map(target: Any, entry: Any, values: Mapping[Any, Any], depth: int, le
             elif (scalar := _scalar(field, value, lenient)) is not None:
                 target[key] = scalar
         except Invalid as error:
-            error.within(f"[{text!r:.80}]")
+            error.within(f"[{quoted(text)}]")
             raise
     if len(seen) != len(values):
         raise Invalid("two keys of a map field convert to the same value")
@@ -206,7 +207,7 @@ def _scalar(field: Any, value: Any, lenient: bool) -> Any:
         return enum.values_by_name[value].number
     if lenient:
         return None
-    raise Invalid(f"{value!r:.80} is not a value of the enum {enum.name}")
+    raise Invalid(f"{quoted(value)} is not a value of the enum {enum.name}")
 
 
 def _fill_any(message: Any, rest: dict[Any, Any], depth: int, lenient: bool) -> None:
@@ -218,7 +219,7 @@ def _fill_any(message: Any, rest: dict[Any, Any], depth: int, lenient: bool) -> 
     try:
         described = message.DESCRIPTOR.file.pool.FindMessageTypeByName(url.rpartition("/")[2])
     except KeyError:
-        raise Invalid(f"cannot unpack the unregistered type {url!r:.200}", UnknownTypeError) from None
+        raise Invalid(f"cannot unpack the unregistered type {quoted(url, 200)}", UnknownTypeError) from None
     special = described.full_name in _SPECIAL
     if special and ("value" not in rest or (len(rest) > 1 and not lenient)):
         raise Invalid(f'an Any with a {described.name} has the keys "@type" and "value"')

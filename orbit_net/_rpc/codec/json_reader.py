@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from betterproto2 import Casing
 from betterproto2.casing import safe_snake_case
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import compile_function, encoder_of, variant_of
@@ -98,7 +99,7 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) != len(pairs):
         key = next(key for key, _ in pairs if found.pop(key, found) is found)
-        raise ValueError(f"duplicate key {key!r:.80}")
+        raise ValueError(f"duplicate key {quoted(key)}")
     return found
 
 
@@ -294,7 +295,7 @@ def _normalize(cls: Any, aliases: dict[str, str], options: _Options, found: Any,
         if holder := next(holders, None):
             unknown.append(encoder_of(holder)(_reader_of(holder, options)({key: value}, depth)))
         elif not options.ignore_unknown:
-            raise Invalid(f"unknown field {key!r:.80}", UnknownFieldError)
+            raise Invalid(f"unknown field {quoted(key)}", UnknownFieldError)
     return known, b"".join(unknown)
 
 
@@ -338,7 +339,7 @@ def _read_map(key_type: str, item: Read, values: Any, depth: int) -> dict[Any, A
         try:
             out[read_key(key_type, key)] = item(value, depth)
         except Invalid as error:
-            error.within(f"[{key!r:.80}]")
+            error.within(f"[{quoted(key)}]")
             raise
     if len(out) != len(values):
         raise Invalid("two keys of a map field convert to the same value")
@@ -379,7 +380,7 @@ def _read_enum(kind: Kind, names: dict[Any, int], members: Members, options: _Op
             return members[number]
     if options.ignore_unknown:
         return None
-    raise Invalid(f"{value!r:.80} is not a value of the enum {kind.cls.__name__}")
+    raise Invalid(f"{quoted(value)} is not a value of the enum {kind.cls.__name__}")
 
 
 def _read_value(cls: Any, items: dict[str, Read], value: Any, depth: int) -> Any:

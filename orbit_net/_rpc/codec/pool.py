@@ -9,6 +9,7 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec.failures import UnknownTypeError
 from orbit_net._rpc.codec.foreign import google_class
 
@@ -69,7 +70,9 @@ def find_type(any_class: Any, url: str, pool: MessagePool | None = None) -> Any:
             found = built_in.url_to_type.get(URL_PREFIX + name)
         found = found or google_class(name)
     if not found:
-        raise UnknownTypeError(f"cannot unpack the unregistered type {url!r:.200}; import the module that defines it")
+        raise UnknownTypeError(
+            f"cannot unpack the unregistered type {quoted(url, 200)}; import the module that defines it"
+        )
     return found
 
 
