@@ -9,6 +9,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -35,12 +36,15 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> int:
     add = parser.add_argument
     add("--quick", action="store_true", help="one short round, which is only printed")
     add("--only", action="append", choices=SECTIONS, help="one section, which is only printed; repeatable")
+    add("--rows", type=re.compile, metavar="REGEX", help="with --only: measure only the rows whose label matches")
     add("--write", action="store_true", help="with --quick or --only: replace the measured sections in the files")
     add("--render", action="store_true", help="measure nothing, and write the pages from the data file")
     for flag, name in (("--pypy", "PyPy"), ("--free-threaded", "free-threaded CPython")):
         add(flag, type=lambda path: str(Path(path).absolute()), metavar="PATH", help=f"also measure on this {name}")
     options = parser.parse_args(arguments)
     writes = options.write or options.render or not (options.quick or options.only)
+    if options.rows and (writes or not options.only):
+        parser.error("--rows needs --only, and cannot be written: a stored section comes from one run")
     if options.render or (writes and options.only):
         data = json.loads((root / DATA).read_text("utf-8"))
     else:
@@ -66,7 +70,10 @@ def _run(data: dict[str, Any], options: argparse.Namespace, file: Path | None) -
             generate(Path(folder), large="large" in names)
         for name in names:
             started = time.monotonic()
-            data["sections"][name], peers = measure(SECTIONS[name], plan, _log)
+            section = SECTIONS[name]
+            if options.rows:
+                section = replace(section, peers=[peer for peer in section.peers if options.rows.search(peer.label)])
+            data["sections"][name], peers = measure(section, plan, _log)
             failed += [f"{name}: {peer}" for peer in peers]
             if file is not None:
                 # One line for each peer and workload.

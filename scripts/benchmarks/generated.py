@@ -30,7 +30,8 @@ def generate(folder: Path, *, large: bool) -> None:
     wide = " ".join(f"{_TYPES[n % 4]} field_{n} = {n};" for n in range(1, 201))
     for name, text in {"wide": f"message Wide {{ {wide} }}", **({"large": _large_api()} if large else {})}.items():
         (folder / f"{name}.proto").write_text(f'syntax = "proto3"; package {name};\n{text}', "utf-8")
-    shutil.copy(_HERE / "shop.proto", folder)
+    for name in ("shop.proto", "isolation/store.proto"):
+        shutil.copy(_HERE / name, folder)
     protos = [str(path) for path in folder.glob("*.proto")]
     for command in (
         ["orbit_net.cli", "gen", f"--out={folder}/ours", *protos],

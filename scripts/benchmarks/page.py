@@ -46,6 +46,7 @@ loopback and two busy AMD EPYC cores. `make bench` does not repeat this measurem
 |---|---|
 | `make bench` | this page; also with etcd and PostgreSQL if installed, and after `make python-pypy python-3.14t` |
 | `python scripts/bench.py --only raft` | prints one section; `--write` also stores it |
+| `python scripts/bench.py --only isolation --rows 'gzip.*trio'` | prints the rows whose label matches |
 | `python scripts/bench.py --render` | this page, from the stored samples |
 | `python scripts/raft_kill.py` | Raft's failover time |
 | `make profile WORK=unary` | where client and server spend their CPU time |
@@ -114,6 +115,18 @@ def _worst(name: str, unit: str, samples: Samples, peer: str) -> str:
 
 def _snapshot(samples: Samples, peer: str) -> str:
     return f"{_value('snapshot', ['ms'], ' ms')(samples, peer)}, {_percent('snapshot', samples, peer)}"
+
+
+def _failed_calls(samples: Samples, peer: str) -> str:
+    figures = samples[peer]["trial"]
+    return f"{sum(figures['failed']):g} of {sum(figures['calls_made']):,.0f}"
+
+
+def _survival(samples: Samples, peer: str) -> str:
+    figures = samples[peer]["trial"]
+    if not all(figures["survived"]):
+        return "no"
+    return "with `MemoryError`" if any(figures["memory_errors"]) else "yes"
 
 
 _elapsed = partial(_relative, names=["ms"], unit=" ms")
@@ -228,6 +241,28 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
             "failed at 0.8×": lambda samples, peer: f"{max(samples[peer]['0.8']['failed']):g}",
             "failed health checks, at worst": partial(_worst, "failed_checks", ""),
             "recovery, at worst": partial(_worst, "recovery", " s"),
+        },
+    ),
+    "isolation": (
+        "Isolation",
+        """One client sends an input in a loop to a new server with default settings. Another starts a small call every
+        20 ms, with a deadline of 1 s; a failed call counts in the median with the time it took. A stall is the elapsed
+        time in which the server's event loop ran no timer. Each row is measured once, for 1.5 to 15 s: until a call of
+        the first client has ended or, if its calls stay open, until the server's memory stops growing.
+
+        A compressed message has at most 16 kB, and expands to 4 MB. JSON is sent over Connect, with `web=True`. The
+        unary call gets 256 messages of 1 MiB, and the flood keeps 800 checks in flight.
+
+        In the rows marked *1 GiB*, that is the server's address space (`RLIMIT_AS`), and the client opens 100 calls on
+        each of 256 connections. Their messages are compressed, or stop after 3 of 4 MB. The other servers have 4 GiB,
+        or a third of the RAM if that is less. grpc.aio uses protobuf in C, and runs with `MALLOC_ARENA_MAX=2`, without
+        which its threads alone fill such an address space.""",
+        {
+            "longest stall": _value("trial", ["stall_ms"], " ms"),
+            "other client, median": _value("trial", ["median_ms"], " ms"),
+            "other client, failed": _failed_calls,
+            "peak memory": _value("trial", ["peak_mib"], " MiB"),
+            "server survives": _survival,
         },
     ),
     "options": (

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from .isolation import inputs
+
 
 @dataclass(frozen=True, slots=True)
 class Peer:
@@ -76,6 +78,16 @@ def _overloaded(work: str) -> list[Peer]:
     ]
 
 
+def _abused(name: str) -> list[Peer]:
+    sides = {} if inputs.ALL[name].json else {"grpc.aio": "grpc.aio"}
+    loops = ["asyncio"] if name in inputs.CROWDS else ["asyncio", "trio"]  # those trials are long
+    sides |= {f"orbit_net, {loop}": loop for loop in loops}
+    return [
+        Peer(f"{name}: {label}", "benchmarks.isolation.trial", argument=f"{name}: {side}")
+        for label, side in sides.items()
+    ]
+
+
 SECTIONS = {
     "typical": Section(
         _TYPICAL,
@@ -128,6 +140,15 @@ SECTIONS = {
         ],
         stretch=32,
         apart=True,
+        max_rounds=1,
+        warms_up=False,
+    ),
+    "isolation": Section(
+        ("trial",),
+        [peer for name in inputs.ALL for peer in _abused(name)],
+        stretch=6,
+        apart=True,
+        has_protos=True,
         max_rounds=1,
         warms_up=False,
     ),

@@ -35,6 +35,17 @@ def test_failing_benchmark_peer_loses_only_its_own_samples(root, monkeypatch):
     assert "|store|" in (root / PAGE).read_text("utf-8")
 
 
+def test_rows_option_measures_only_the_matching_peers(root, capsys):
+    assert main(["--quick", "--only", "isolation", "--rows", "control.*trio"], root) == 0
+    [row] = [line for line in capsys.readouterr().out.splitlines() if line.endswith("|yes|")]
+    assert row.startswith("|small calls (control): orbit_net, trio|")
+
+
+def test_some_rows_of_a_section_cannot_be_written(root):
+    with pytest.raises(SystemExit):
+        main(["--only", "isolation", "--rows", "trio", "--write"], root)
+
+
 def test_benchmark_page_is_rendered_without_measuring(root, monkeypatch):
     monkeypatch.delattr(command, "measure")
     (root / PAGE).unlink()
