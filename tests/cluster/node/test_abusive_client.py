@@ -1,0 +1,160 @@
+"""Three node processes keep their leader and their leases while a client sends abusive inputs to the leader.
+
+The cases share a cluster, which is replaced after a failure. An input is sent until a call has ended, but only for a
+limited time: decoding every input to its end would take minutes.
+"""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import anyio
+import pytest
+from benchmarks.isolation.inputs import ALL, CONTROL, CROWDS, HEALTH, MIB, UNKNOWN_FIELD, Input, repeated
+from benchmarks.isolation.sender import Progress, send
+
+from orbit_net.client import Channel
+from orbit_net.interceptors import BearerToken
+from orbit_net.proto.etcdserverpb import LeaseLeasesRequest
+from orbit_net.proto.etcdserverpb.services import LeaseStub
+from orbit_net.proto.orbit.node import GetReportRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from support.etcd_server import free_ports
+from support.guarded_node import TOKEN
+from support.timeouts import HANG
+from support.untrusted_clients import invocation
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.stress,
+    pytest.mark.skipif(sys.platform != "linux", reason="not applicable: the cap on memory needs Linux"),
+]
+
+ROOT = Path(__file__).parents[3]
+NODE_SIZE = 16 * MIB - 1_024
+"""Just below a node's ``max_receive_message``."""
+SHORTEST, LONGEST = 0.1, 1.5
+"""Seconds for which an input is sent. A node that decodes in one step stalls for longer, also after the client left."""
+TO_THE_END = 8.0
+"""Replaces ``LONGEST`` for an input whose expensive part follows the decoding."""
+CROWD_CALLS = 4
+"""Per connection. On 256 connections that is 4 GB of requests; opening 100 on each would take seconds per case."""
+
+
+def expanding(path):
+    return Input(path, partial(repeated, UNKNOWN_FIELD, NODE_SIZE), compressed=True)
+
+
+def huge_actor_call():
+    arguments = b"[[" + repeated(b"[],", NODE_SIZE) + b"[]]]"
+    return bytes(invocation(1, "key", "count", arguments.decode(), kind="Tally"))
+
+
+ACTOR_CALL = "actor call with 16 MiB of JSON"
+INPUTS = {
+    **ALL,
+    **{name: replace(crowd, calls=CROWD_CALLS) for name, crowd in CROWDS.items()},
+    "16 MiB to the health service": expanding(HEALTH),
+    "16 MiB to Orbit's health service": expanding("/orbit.shared.HealthService/Check"),
+    "16 MiB to the handshake": expanding("/orbit.shared.MembershipService/Prove"),
+    "16 MiB as a vote request": expanding("/orbit.consensus.RaftConsensus/RequestVote"),
+    "16 MiB to Raft's stream": expanding("/orbit.consensus.RaftConsensus/Exchange"),
+    "16 MiB to the key space": expanding("/etcdserverpb.KV/Range"),
+    "16 MiB to the actors' stream": expanding("/orbit.shared.ConnectionService/OpenStream"),
+    ACTOR_CALL: replace(expanding("/orbit.shared.ConnectionService/OpenStream"), message=huge_actor_call),
+}
+
+
+class Cluster:
+    """The processes, and the state in which they started."""
+
+    def __init__(self, folders):
+        self._folders = folders
+        self._processes = []
+        self.ports = {}
+        self.initial = None
+
+    async def start(self):
+        self.stop()
+        self._folder = self._folders.mktemp("cluster")
+        self.ports = dict(zip("abc", free_ports(3), strict=True))
+        peers = json.dumps({name: f"127.0.0.1:{port}" for name, port in self.ports.items()})
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, [ROOT, ROOT / "tests", ROOT / "scripts"]))}
+        for name in self.ports:
+            command = [sys.executable, "-m", "support.guarded_node", name, str(self._folder / name), peers]
+            with (self._folder / "log").open("ab") as log:
+                self._processes.append(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment))
+        for process in self._processes:
+            assert await anyio.to_thread.run_sync(process.stdout.readline, abandon_on_cancel=True), self.log()
+        self.initial = await self.state()
+
+    async def state(self):
+        """Return the set of the nodes' views: the leader, the term and the IDs of the leases."""
+        views = set()
+        bearer = BearerToken(TOKEN, allow_plaintext=True)
+        for port in self.ports.values():
+            async with Channel(f"127.0.0.1:{port}", interceptors=[bearer]) as channel:
+                leases = (await LeaseStub(channel).lease_leases(LeaseLeasesRequest())).leases
+                raft = (await OperatorServiceStub(channel).get_report(GetReportRequest())).raft
+            views.add((raft.leader, raft.term, frozenset(lease.id for lease in leases)))
+        return views
+
+    def log(self):
+        return (self._folder / "log").read_text("utf-8")[-4_000:]
+
+    def stop(self):
+        while self._processes:
+            with self._processes.pop() as process:
+                process.kill()
+
+
+@pytest.fixture
+def anyio_backend():
+    """The sender needs asyncio, and the nodes are programs of their own."""
+    return "asyncio"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = Cluster(tmp_path_factory)
+    yield cluster
+    cluster.stop()
+
+
+async def abuse(name, port, token):
+    progress = Progress()
+    sending = asyncio.create_task(send(INPUTS[name], port, progress, token))
+    try:
+        while not progress.sent and not sending.done():
+            await anyio.sleep(0.01)
+        with anyio.move_on_after(TO_THE_END if name == ACTOR_CALL else LONGEST):
+            await anyio.sleep(SHORTEST)
+            while not progress.outcomes:
+                await anyio.sleep(0.01)
+    finally:
+        sending.cancel()
+        await asyncio.wait([sending])
+    assert sending.cancelled(), sending.exception()
+    return progress
+
+
+@pytest.mark.parametrize("token", [None, TOKEN], ids=["without a token", "with a token"])
+@pytest.mark.parametrize("name", INPUTS)
+async def test_cluster_keeps_its_leader_and_leases_under_abusive_input(cluster, name, token):
+    with anyio.fail_after(HANG):
+        if cluster.initial is None:
+            await cluster.start()
+        initial, cluster.initial = cluster.initial, None  # until this case has passed
+        [(leader, _, leases)] = initial
+        assert len(leases) >= 3
+        progress = await abuse(name, cluster.ports[leader.rpartition(":")[2]], token)
+        print(progress)
+        if name == CONTROL:
+            assert set(progress.outcomes) == {"0" if token else "16"}
+        assert await cluster.state() == initial, cluster.log()
+        cluster.initial = initial
