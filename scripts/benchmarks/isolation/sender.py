@@ -1,4 +1,4 @@
-"""A client that repeats an input: ``python -m benchmarks.isolation.sender INPUT PORT``. It connects only to loopback.
+"""A client that repeats an input: ``python -m benchmarks.isolation.sender INPUT PORT CALLS``, on loopback.
 
 It writes HTTP/2 frames itself, since a library would neither send these inputs nor keep up with a server. It obeys flow
 control, stops sending on a stream that the server has ended, and reconnects after a connection was closed. It
@@ -16,7 +16,7 @@ import struct
 import sys
 from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import count
 
@@ -42,7 +42,7 @@ class Progress:
     sent: int = 0
     """Bytes of requests."""
     outcomes: Counter[str] = field(default_factory=Counter)
-    """Finished calls by ``grpc-status``, else by HTTP status, or as ``long trailers``, ``reset`` or ``disconnected``."""
+    """Finished calls by gRPC status, else by HTTP status, or as ``long trailers``, ``reset`` or ``disconnected``."""
 
 
 @dataclass(slots=True)
@@ -195,9 +195,9 @@ async def send(request: Input, port: int, progress: Progress, token: str | None 
             connections.create_task(keep_connected())
 
 
-async def _main(name: str, port: str) -> None:
+async def _main(name: str, port: str, calls: str) -> None:
     progress = Progress()
-    sending = asyncio.create_task(send(ALL[name], int(port), progress))
+    sending = asyncio.create_task(send(replace(ALL[name], calls=int(calls)), int(port), progress))
     await asyncio.sleep(0)
     print("{}", flush=True)
     while await asyncio.to_thread(sys.stdin.readline):

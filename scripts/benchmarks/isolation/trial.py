@@ -81,7 +81,7 @@ async def _observe(request: Input, pid: int, sender: Worker, seconds: float, res
         await anyio.sleep(_POLL)
 
 
-async def run(name: str, side: str, *, limit: int, seconds: float, deadline: float) -> Result:
+async def run(name: str, side: str, *, limit: int, seconds: float, deadline: float, calls: int | None = None) -> Result:
     """Send an input to a new server.
 
     Args:
@@ -90,6 +90,7 @@ async def run(name: str, side: str, *, limit: int, seconds: float, deadline: flo
         limit: Bytes of the server's address space.
         seconds: The minimum length of the trial.
         deadline: Seconds for each call of the ordinary client.
+        calls: Replaces the input's number of calls per connection.
     """
     request, result = ALL[name], Result()
 
@@ -103,7 +104,7 @@ async def run(name: str, side: str, *, limit: int, seconds: float, deadline: flo
 
     async def keep_calling(stub: _Stub) -> None:
         while True:
-            calls.start_soon(call, stub)
+            small_calls.start_soon(call, stub)
             await anyio.sleep(_CALL_INTERVAL)
 
     with ExitStack() as stack:
@@ -114,9 +115,10 @@ async def run(name: str, side: str, *, limit: int, seconds: float, deadline: flo
         started = server.answer(limit=_ANSWER)
         async with Channel(f"127.0.0.1:{started['port']}", codec=Raw()) as channel:
             await _Stub(channel).put(_ANSWER)
-            sender = stack.enter_context(Worker(name, str(started["port"]), command=("-m", f"{__package__}.sender")))
+            arguments = name, str(started["port"]), str(calls or request.calls)
+            sender = stack.enter_context(Worker(*arguments, command=("-m", f"{__package__}.sender")))
             sender.answer(limit=_ANSWER)
-            async with anyio.create_task_group() as calls, anyio.create_task_group() as starter:
+            async with anyio.create_task_group() as small_calls, anyio.create_task_group() as starter:
                 starter.start_soon(keep_calling, _Stub(channel))
                 await _observe(request, started["pid"], sender, seconds, result)
                 starter.cancel_scope.cancel()

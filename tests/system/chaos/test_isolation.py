@@ -26,6 +26,8 @@ STALL_FOR_ROWS = 0.3
 """The same for ordinary data, whose target is 0.1 s."""
 PEAK_MEMORY = {CONTROL: 128 * MIB, MANY_MESSAGES: 128 * MIB}
 """An idle server has about 45 MiB. The other inputs may fill its budget."""
+CROWD_CALLS = 20
+"""Per connection. Their initial windows alone exceed the cap. The benchmark opens 100, which takes too long here."""
 
 
 @pytest.fixture
@@ -34,9 +36,9 @@ def anyio_backend():
     return "asyncio"
 
 
-async def run(name):
+async def run(name, calls=None):
     loop = Random(f"{SEED} {name}").choice(["asyncio", "trio"])
-    result = await trial.run(name, loop, limit=SMALL_LIMIT, seconds=0.5, deadline=HANG / 4)
+    result = await trial.run(name, loop, limit=SMALL_LIMIT, seconds=0.5, deadline=HANG / 4, calls=calls)
     print(loop, result.server, f"{result.peak_memory // MIB} MiB", f"{result.sent} bytes sent", result.outcomes)
     assert result.sent
     assert result.server, result.exit
@@ -60,4 +62,4 @@ async def test_input_neither_stalls_the_loop_nor_fails_the_calls_of_another_clie
 
 @pytest.mark.parametrize("name", CROWDS)
 async def test_server_survives_one_client_on_256_connections_and_serves_another(name):
-    await run(name)
+    await run(name, CROWD_CALLS)
