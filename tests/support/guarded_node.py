@@ -24,6 +24,7 @@ class Tally:
         pass
 
     async def count(self, items: list) -> int:
+        logging.getLogger("test").info("the actor counted %d items", len(items))
         return len(items)
 
 
@@ -49,5 +50,6 @@ async def serve(name, folder, peers):
 
 if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_AS, (ADDRESS_SPACE, ADDRESS_SPACE))
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     logging.basicConfig(level=logging.INFO)
     anyio.run(serve, *sys.argv[1:])

@@ -50,12 +50,16 @@ def expanding(path):
     return Input(path, partial(repeated, UNKNOWN_FIELD, NODE_SIZE), compressed=True)
 
 
-def huge_actor_call():
-    arguments = b"[[" + repeated(b"[],", NODE_SIZE) + b"[]]]"
-    return bytes(invocation(1, "key", "count", arguments.decode(), kind="Tally"))
+def actor_call(size):
+    def message():
+        # With shorter values, the estimate of their memory would exceed a client's share, and none would be parsed.
+        arguments = b"[[" + repeated(b"0.123456789012,", size) + b"0]]"
+        return bytes(invocation(1, "key", "count", arguments.decode(), kind="Tally"))
+
+    return Input("/orbit.shared.ConnectionService/OpenStream", message, compressed=True)
 
 
-ACTOR_CALL = "actor call with 16 MiB of JSON"
+ACTOR_CALL = "actor call with 4 MB of JSON"
 INPUTS = {
     **ALL,
     **{name: replace(crowd, calls=CROWD_CALLS) for name, crowd in CROWDS.items()},
@@ -66,7 +70,8 @@ INPUTS = {
     "16 MiB to Raft's stream": expanding("/orbit.consensus.RaftConsensus/Exchange"),
     "16 MiB to the key space": expanding("/etcdserverpb.KV/Range"),
     "16 MiB to the actors' stream": expanding("/orbit.shared.ConnectionService/OpenStream"),
-    ACTOR_CALL: replace(expanding("/orbit.shared.ConnectionService/OpenStream"), message=huge_actor_call),
+    "actor call with 16 MiB of JSON": actor_call(NODE_SIZE),
+    ACTOR_CALL: actor_call(3_990_000),  # just below LinkSettings.max_message
 }
 
 
@@ -156,5 +161,7 @@ async def test_cluster_keeps_its_leader_and_leases_under_abusive_input(cluster, 
         print(progress)
         if name == CONTROL:
             assert set(progress.outcomes) == {"0" if token else "16"}
+        if name == ACTOR_CALL and token and progress.outcomes:
+            assert "the actor counted" in cluster.log()
         assert await cluster.state() == initial, cluster.log()
         cluster.initial = initial
