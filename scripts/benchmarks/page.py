@@ -250,13 +250,12 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         time in which the server's event loop ran no timer. Each row is measured once, for 1.5 to 15 s: until a call of
         the first client has ended or, if its calls stay open, until the server's memory stops growing.
 
-        A compressed message has at most 16 kB, and expands to 4 MB. JSON is sent over Connect, with `web=True`. The
+        A compressed message has at most 17 kB, and expands to 4 MB. JSON is sent over Connect, with `web=True`. The
         unary call gets 256 messages of 1 MiB, and the flood keeps 800 checks in flight.
 
         In the rows marked *1 GiB*, that is the server's address space (`RLIMIT_AS`), and the client opens 100 calls on
         each of 256 connections. Their messages are compressed, or stop after 3 of 4 MB. The other servers have 4 GiB,
-        or a third of the RAM if that is less. grpc.aio uses protobuf in C, and runs with `MALLOC_ARENA_MAX=2`, without
-        which its threads alone fill such an address space.""",
+        or a third of the RAM if that is less. grpc.aio uses protobuf in C.""",
         {
             "longest stall": _value("trial", ["stall_ms"], " ms"),
             "other client, median": _value("trial", ["median_ms"], " ms"),

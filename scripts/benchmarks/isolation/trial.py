@@ -26,15 +26,13 @@ _ANSWER = 30.0
 """Seconds for a process to start or to report."""
 _LONGEST = 15.0
 """Seconds after which a trial ends in any case."""
-_POLL = 0.1
+_POLL = 0.05
 _CALL_INTERVAL = 0.02
 """The ordinary client starts calls whatever the replies do, so that a stall weighs on the median by its length."""
 _DEADLINE = 1.0
 """Of its calls in the benchmark, as in the section on overload."""
 _GROWTH, _SETTLED = 8 * MIB, 2.0
 """Open calls have had their effect when the server's peak memory grows by less than these bytes in these seconds."""
-_FEW_ARENAS = {"MALLOC_ARENA_MAX": "2"}
-"""glibc reserves 64 MiB of address space per thread. grpcio's threads would exhaust 1 GiB with 55 MiB in use."""
 
 
 @dataclass(slots=True)
@@ -65,7 +63,7 @@ def _peak_memory(pid: int) -> int:
     return int(found[1]) * 1_024 if found else 0
 
 
-async def _observe(request: Input, pid: int, sender: Worker, seconds: float, result: Result) -> None:
+async def _observe(request: Input, pid: int, seconds: float, result: Result) -> None:
     """Return when ``seconds`` have passed and the input has had its effect, or when the server has exited."""
     began = grew = anyio.current_time()
     level = 0
@@ -76,6 +74,12 @@ async def _observe(request: Input, pid: int, sender: Worker, seconds: float, res
         has_acted = now > grew + _SETTLED if request.stays_open else result.outcomes
         if now > began + _LONGEST or (now > began + seconds and result.sent and has_acted):
             return
+        await anyio.sleep(_POLL)
+
+
+async def _follow(sender: Worker, result: Result) -> None:
+    """Keep copying the sender's progress. A busy sender may take seconds to report it."""
+    while True:
         progress = await to_thread.run_sync(partial(sender.ask, limit=_ANSWER))
         result.sent, result.outcomes = progress["sent"], progress["outcomes"]
         await anyio.sleep(_POLL)
@@ -109,19 +113,19 @@ async def run(name: str, side: str, *, limit: int, seconds: float, deadline: flo
 
     with ExitStack() as stack:
         options = ["web"] if request.json else []
-        environment = _FEW_ARENAS if side == "grpc.aio" else {}
-        server = Worker(side, str(limit), *options, command=("-m", f"{__package__}.server"), environment=environment)
-        stack.enter_context(server)
+        server = stack.enter_context(Worker(side, str(limit), *options, command=("-m", f"{__package__}.server")))
         started = server.answer(limit=_ANSWER)
         async with Channel(f"127.0.0.1:{started['port']}", codec=Raw()) as channel:
             await _Stub(channel).put(_ANSWER)
             arguments = name, str(started["port"]), str(calls or request.calls)
             sender = stack.enter_context(Worker(*arguments, command=("-m", f"{__package__}.sender")))
             sender.answer(limit=_ANSWER)
-            async with anyio.create_task_group() as small_calls, anyio.create_task_group() as starter:
-                starter.start_soon(keep_calling, _Stub(channel))
-                await _observe(request, started["pid"], sender, seconds, result)
-                starter.cancel_scope.cancel()
+            async with anyio.create_task_group() as small_calls:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(keep_calling, _Stub(channel))
+                    tasks.start_soon(_follow, sender, result)
+                    await _observe(request, started["pid"], seconds, result)
+                    tasks.cancel_scope.cancel()
                 if not request.stays_open:
                     await to_thread.run_sync(sender.close)  # else the last small calls could wait behind new input
         result.peak_memory = max(result.peak_memory, _peak_memory(started["pid"]))
@@ -141,9 +145,12 @@ def _safe_limit() -> int:
 async def _sample(name: str, side: str, seconds: float) -> Figures:
     limit = SMALL_LIMIT if name in CROWDS else _safe_limit()
     result = await run(name, side, limit=limit, seconds=seconds, deadline=_DEADLINE)
-    return result.server | {
+    # Calls to a server that has exited fail immediately, so their median would look good.
+    latency = {"median_ms": median(result.latencies) * 1e3} if result.server else {}
+    return {
+        **result.server,
+        **latency,
         "survived": float(bool(result.server)),
-        "median_ms": median(result.latencies) * 1e3,
         "calls_made": len(result.latencies),
         "failed": len(result.errors),
         "peak_mib": result.peak_memory / MIB,
