@@ -199,6 +199,13 @@ class Stream:
         state = self.connection.wire.streams.get(self.id)
         return 0 if state is None else state.unread - state.ahead
 
+    def _discard_input(self) -> None:
+        """Free what has arrived, and drop what follows."""
+        self.inbox.clear()
+        if (state := self.connection.wire.streams.get(self.id)) is not None:
+            state.deaf = True
+            state.deframer.discard()
+
     # --- called by the call ---
 
     async def arrival(self) -> None:

@@ -72,7 +72,7 @@ _EXPANSION: Final = 128
 """The next look is due before the bytes that arrive, expanded this much, could put the process in danger."""
 _LOOK_EVERY: Final = (65_536, 16_777_216)
 """The fewest and the most bytes between two looks. A look reads up to four small files."""
-_BYTES_A_CALL: Final = 512
+_BYTES_A_CALL: Final = 4_096
 """A survey visits every call, so it waits for this many new bytes per call, unless the process grows quickly."""
 _QUICK_GROWTH: Final = 0.02
 """A growth of the process, as a share of its limit, that makes a survey due."""
@@ -333,5 +333,6 @@ class RequestMemory:
 
 
 def _end(call: ServerStream[Any, Any], reason: str) -> None:
-    """Fail a call with RESOURCE_EXHAUSTED, which cancels its handler."""
+    """Fail a call with RESOURCE_EXHAUSTED, which cancels its handler. That may take long on a busy event loop."""
+    call._stream._discard_input()
     call._stream.fail(Failure(Status.RESOURCE_EXHAUSTED, reason, urgent=True))

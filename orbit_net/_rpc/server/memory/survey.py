@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 _MESSAGE_OVERHEAD: Final = 48
 """Bytes of the object that holds a buffered message. Tiny messages take ten times their flow-control credit."""
+_CALL_OVERHEAD: Final = 16_384
+"""Bytes of an open call's task and objects. Only the worst case has them, since no waiting would free any."""
 _WORST_SMALL: Final = 64
 """The most by which a small message expands. Its decoder counts nothing, so it is otherwise taken at its size."""
 _WORST_LARGE: Final = 4
@@ -53,7 +55,7 @@ class Survey:
 
     def _add(self, call: ServerStream[Any, Any]) -> None:
         stream, claim = call._stream, call._claim
-        buffered = total = _buffered(stream)
+        buffered = total = stream._buffered + len(stream.inbox) * _MESSAGE_OVERHEAD
         if claim is not None:
             total += claim.working
         if claim is None or call.message_size <= SMALL:
@@ -63,6 +65,7 @@ class Survey:
             decoded = claim.decoded
             worst = total + max(decoded, call.message_size * _WORST_LARGE)
         total += decoded
+        worst += _CALL_OVERHEAD
         self.holdings[stream] = Holding(call, buffered, total, worst)
         self.used += total
         self.worst += worst
@@ -86,12 +89,6 @@ class Survey:
 def connection_of(stream: CallStream) -> object:
     """Return an object that the calls of one connection share, in every protocol."""
     return stream.connection.writer
-
-
-def _buffered(stream: Any) -> int:
-    """Return the bytes that have arrived and were not passed to the handler."""
-    size: int = stream._buffered
-    return size + len(stream.inbox) * _MESSAGE_OVERHEAD
 
 
 def is_starved(stream: Any) -> bool:

@@ -62,6 +62,9 @@ class Http2Exchange(Exchange):
     def buffered(self) -> int:
         return self._stream._buffered  # noqa: SLF001 - not part of the public class
 
+    def discard(self) -> None:
+        self._stream._discard_input()  # noqa: SLF001
+
     def take(self) -> bytes:
         stream = self._stream
         data = b"".join(stream.inbox)

@@ -88,6 +88,10 @@ class ConnectUnary(Connect):
     def _lacking(self) -> int:
         return (self.headers.content_length or self._deframer.limit) - len(self._body)
 
+    def _discard_input(self) -> None:
+        self._body = b""
+        super()._discard_input()
+
     def _pull_pieces(self) -> bool:
         data, size = self.exchange.take(), max(1, min(HIGH_WATER, self._deframer.limit))
         self.inbox.extend(data[at : at + size] for at in range(0, len(data), size))

@@ -192,6 +192,11 @@ class WebStream(ABC):
     def _buffered(self) -> int:
         return self.exchange.buffered + self._kept + sum(map(len, self.inbox))
 
+    def _discard_input(self) -> None:
+        self.inbox.clear()
+        self._deframer.discard()
+        self.exchange.discard()
+
     def _memory_claim(self) -> Claim | None:
         return self.exchange.site.memory.claim_of(self)
 
