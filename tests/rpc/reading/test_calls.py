@@ -16,6 +16,7 @@ from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.batches import CHAT, ECHO, Batches, Lenient, blob, chat, decoder_threads, echo, messages, rows, serving
 from support.settle import stand_still, until
+from support.web import JSON, web_client
 
 pytestmark = pytest.mark.anyio
 
@@ -46,6 +47,14 @@ async def test_request_and_response_are_decoded_in_slices(protocol, codec, compr
         assert await echo(channel, rows(8_000)) == rows(8_000)
     assert len(set(slices)) == 2
     assert len(slices) >= 8
+
+
+async def test_json_request_through_asgi_is_decoded_in_slices(slices):
+    body = JsonCodec().encode(rows(8_000), messages().Batch)
+    async with web_client("asgi", Batches()) as client:
+        response = await client.request("POST", ECHO, JSON, body)
+    assert response.body == body
+    assert len(slices) >= 4
 
 
 async def test_small_call_overtakes_a_large_one_on_its_connection(slices):

@@ -72,6 +72,8 @@ _EXPANSION: Final = 128
 """The next look is due before the bytes that arrive, expanded this much, could put the process in danger."""
 _LOOK_EVERY: Final = (65_536, 16_777_216)
 """The fewest and the most bytes between two looks. A look reads up to four small files."""
+_LOOKS_A_BUDGET: Final = 16
+"""The fewest looks while as many bytes arrive as the budget has, so that it is not exceeded by much."""
 _BYTES_A_CALL: Final = 4_096
 """A survey visits every call, so it waits for this many new bytes per call, unless the process grows quickly."""
 _QUICK_GROWTH: Final = 0.02
@@ -110,7 +112,7 @@ class RequestMemory:
         self._ticked_at = -inf
         self._is_crowded = False
         self._until_look = self._since_survey = 0
-        self._surveyed_use = self._promised = 0
+        self._surveyed_use = self._surveyed_worst = self._promised = 0
         self._surveyed_share = 0.0
         self._waiting: dict[Claim, None] = {}
         self._admitted: dict[Claim, None] = {}
@@ -194,11 +196,17 @@ class RequestMemory:
             may_be_short = at_most > self.limit or share >= _DANGER
         is_due = self._since_survey >= len(self.calls) * _BYTES_A_CALL
         has_grown = (share or 0.0) >= self._surveyed_share + _QUICK_GROWTH
-        headroom = (_DANGER - (share or 0.0)) * self._default / _DEFAULT_SHARE
-        fewest, most = _LOOK_EVERY
-        self._until_look = max(fewest, min(most, int(headroom) // _EXPANSION, self.limit // 16))
         if may_be_short and (is_due or has_grown):
             self._act(share)
+        self._until_look = self._harmless_bytes(share or 0.0)
+
+    def _harmless_bytes(self, share: float) -> int:
+        """Return how much may arrive before the next look. Danger needs both a full process and large requests."""
+        in_process = (_DANGER - share) * self._default / _DEFAULT_SHARE
+        in_requests = self._default - self._surveyed_worst - self._since_survey * _EXPANSION
+        harmless = int(max(in_process, in_requests)) // _EXPANSION
+        fewest, most = _LOOK_EVERY
+        return max(fewest, min(most, harmless, self.limit // _LOOKS_A_BUDGET))
 
     def _survey_soon(self) -> None:
         self._survey_by(self._timers.now() + min(_TICK, len(self.calls) * _SECONDS_A_CALL))
@@ -221,7 +229,10 @@ class RequestMemory:
         now = self._timers.now()
         self._reconsider(now)
         survey = Survey(self.calls.values())
-        self._since_survey, self._surveyed_use, self._surveyed_share = 0, survey.used, share or 0.0
+        self._since_survey = 0
+        self._surveyed_use = survey.used
+        self._surveyed_worst = survey.worst
+        self._surveyed_share = share or 0.0
         room = self.limit - survey.used
         if self._is_default and share is not None:
             room = max(room, int((_CROWDED - share) * self._default / _DEFAULT_SHARE))

@@ -157,6 +157,17 @@ async def test_full_process_ends_no_calls_while_requests_are_not_the_cause(proce
     assert site.statuses == [Status.OK]
 
 
+async def test_uploads_to_a_process_that_is_full_for_other_reasons_cause_few_looks(process):
+    looks = []
+    process.size = 2**33
+    process.share_in_use = lambda: looks.append(1) or 0.95
+    async with serving() as (_, connect):
+        channel = await connect()
+        for _ in range(4):
+            await echo(channel, blob(MIB))
+    assert len(looks) == 1
+
+
 @pytest.mark.parametrize(("limit", "survivors"), [(100_000, 2), (MIB, 4)])
 async def test_half_received_messages_are_reset_only_above_the_budget(limit, survivors):
     async with virtual_time(), raw_client(settings=ServerSettings(max_request_memory=limit)) as (server, peer):
