@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2.header_block import Field
 
+QUICK_CHUNKS: Final = 64
+"""HTTP/1.1 chunks that are parsed in about a millisecond. More are parsed only while the event loop has time."""
 HIGH_WATER: Final = 65_536
 """Buffered bytes, in each direction, above which backpressure applies."""
 

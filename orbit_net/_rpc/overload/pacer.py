@@ -29,6 +29,7 @@ from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._rpc.burst import BUDGET
 from orbit_net._rpc.overload.limits import kind_of
 from orbit_net._rpc.overload.start_queue import MAX_KINDS, Lane, StartQueue, Ticket
+from orbit_net._rpc.transport.fair_queue import current_fair_queue
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,6 +72,7 @@ class Pacer(StartQueue):
         self.running_limits: BoundedDict[Kind, RunningLimit] = BoundedDict(MAX_KINDS)
         self.thread_limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._pass_began = self._last_pass_began = 0.0
+        self._fair_queue = current_fair_queue()
         self._woken = 0
         self._sleeper: object = None
         self._is_deferred = False
@@ -86,6 +88,7 @@ class Pacer(StartQueue):
         lane: Lane = Lane.CALLS,
         source: object = None,
         *,
+        is_small: bool = False,
         new_wakeup: Callable[[], Wakeup] | None = None,
     ) -> Ticket | None:
         """Wait until work of the method ``name`` may run, which it must do without an await. None means shed it.
@@ -93,7 +96,7 @@ class Pacer(StartQueue):
         The arguments are the attributes of its :class:`Ticket`. ``new_wakeup`` replaces that of the event loop.
         """
         clock = self.backend.clock
-        ticket = Ticket(kind_of(name, timeout), clock(), arrived, timeout, lane, source)
+        ticket = Ticket(kind_of(name, timeout), clock(), arrived, timeout, lane, source, is_small)
         self.add(ticket)
         is_cancelled = True
         try:
@@ -133,6 +136,7 @@ class Pacer(StartQueue):
 
     def _end_of_pass(self) -> None:
         now = stopwatch.now()
+        self._fair_queue.paced += self._granted - self.allowance
         self.end_pass(now - self._pass_began)
         is_all_booked = self._begin_round()
         is_busy = self.spent > BUSY or self.allowance < BUDGET

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -76,6 +76,7 @@ class Ticket:
         arrived: The time from which it has waited, which for an actor's turn includes the mailbox.
         timeout: The seconds from ``arrived`` to the deadline. Infinite if there is none.
         source: The connection that sent it.
+        is_small: Whether its request is small, so that decoding it cannot take long.
         waited: The seconds from ``arrived`` until it left the queue.
         wakeup: Set by the pacer while the work's task sleeps.
     """
@@ -86,6 +87,7 @@ class Ticket:
     timeout: float
     lane: Lane
     source: object
+    is_small: bool = False
     waited: float = 0.0
     wakeup: Wakeup | None = None
 
@@ -97,17 +99,23 @@ class _LaneQueue:
         self.tickets: dict[Ticket, None] = {}
         self._by_source: dict[object, dict[Ticket, None]] = {}
         """The connection whose turn is next comes first."""
+        self._unserved: dict[object, None] = {}
+        """The connections that began to wait with a small request, and have had no turn since."""
         self._owed_to_oldest = 0.0
-        self._is_taking_turns = False
+        self._is_taking_turns = self._prefers_unserved = False
 
     def add(self, ticket: Ticket) -> None:
         self.tickets[ticket] = None
+        if ticket.is_small and ticket.source not in self._by_source:
+            self._unserved[ticket.source] = None
         self._by_source.setdefault(ticket.source, {})[ticket] = None
 
     def remove(self, ticket: Ticket, *, has_run: bool) -> None:
         del self.tickets[ticket]
         own = self._by_source[ticket.source]
         del own[ticket]
+        if has_run or not own:
+            self._unserved.pop(ticket.source, None)
         if not own:
             del self._by_source[ticket.source]
         elif has_run:  # the connection has had its turn
@@ -123,7 +131,11 @@ class _LaneQueue:
         if not self._is_taking_turns:
             yield from self.tickets
             return
-        yield from (next(iter(own)) for own in self._by_source.values())  # often enough, and cheap for many
+        # Every other time, or a small call would wait for a turn of each of hundreds of busy connections.
+        self._prefers_unserved = not self._prefers_unserved
+        first = self._unserved if self._prefers_unserved else {}
+        sources = chain(first, (source for source in self._by_source if source not in first))
+        yield from (next(iter(self._by_source[source])) for source in sources)  # often enough, and cheap for many
         turns = zip_longest(*self._by_source.values())
         next(turns)
         for turn in turns:

@@ -70,6 +70,11 @@ class Work(Steps):
         self._booked: float | None = None
         self.limit: RunningLimit | None = None
 
+    @property
+    def is_paced(self) -> bool:
+        """Whether the running step, or else the next, has passed the pacer."""
+        return self._is_paced
+
     # --- steps ---
 
     def send(self, value: Any = None) -> Any:

@@ -23,6 +23,7 @@ from orbit_net._rpc.cancellation import Cancellation
 from orbit_net._rpc.deadline import Steps, inherited_deadline
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.work import Work
+from orbit_net._rpc.transport.fair_queue import size_of
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
@@ -36,6 +37,9 @@ if TYPE_CHECKING:
     Call: TypeAlias = ServerStream[Any, Any]
 
 _log: Final = logging.getLogger("orbit_net.server")
+
+_SMALL_REQUEST: Final = 4_096
+"""Bytes that are decoded in a millisecond or two, whatever they hold."""
 
 current: Final[ContextVar[Call]] = ContextVar("orbit_net_call")
 
@@ -109,6 +113,8 @@ class HandlerRunner:
             self._steps = Steps(run_call(call), writer.cork, writer.uncork, step)
         else:
             self._steps = self._work = Work(run_call(call), pacer, call._head.path, writer.cork, writer.uncork, step)
+            if self.is_unary or not call._client_streaming:
+                call._stream._call_start = self._work
             if pacer.running_limits and call._deadline is not None and not self._work.admit(_timeout_of(call), writer):
                 _shed(call)
         return self._steps
@@ -131,7 +137,7 @@ class HandlerRunner:
     def end(self, call: Call) -> None:
         """Release ``call``, whose handler has ended or will never start."""
         work = self._work
-        self.scope = self.task = self._steps = self._work = None
+        self.scope = self.task = self._steps = self._work = call._stream._call_start = None
         if self._cancellation is not None:
             self._cancellation.end()
             self._cancellation = None
@@ -231,7 +237,9 @@ async def _wait_for_pacer(call: Call, pacer: Pacer) -> Ticket | None:
     """Queue a call among those of its connection. Only the time from now counts as waiting, not that of an upload."""
     now = pacer.backend.clock()
     timeout = inf if call._deadline is None else call._deadline - now
-    return await pacer.wait(call.method, now, timeout, source=call._stream.connection.writer)
+    stream = call._stream
+    is_small = not stream.inbox or size_of(stream.inbox) <= _SMALL_REQUEST
+    return await pacer.wait(call.method, now, timeout, source=stream.connection.writer, is_small=is_small)
 
 
 def _shed(call: Call) -> None:

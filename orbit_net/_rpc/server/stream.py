@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.socket import Peer
-    from orbit_net._rpc.transport.stream import Failure, StreamMeter
+    from orbit_net._rpc.transport.stream import CallStart, Failure, StreamMeter
 
 
 class RequestHeaders(Protocol):
@@ -66,6 +66,7 @@ class CallStream(Protocol):
     inbox: deque[bytes]
     meter: StreamMeter | None
     on_failure: Callable[[], None] | None
+    _call_start: CallStart | None
 
     @property
     def connection(self) -> CallConnection: ...

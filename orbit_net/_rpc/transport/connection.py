@@ -1,8 +1,8 @@
 """Performs the I/O of one HTTP/2 connection, with a reader and a writer task around the sans-IO state machine.
 
 Callers only enqueue, because cancelling a write would tear a frame and break every call on the connection. The reader
-waits only for bytes and, under a flood of control frames, for the writer. When either task ends, the connection closes
-and all open streams fail.
+waits only for bytes, for a busy event loop and, under a flood of control frames, for the writer. When either task ends,
+the connection closes and all open streams fail.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from time import time
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
-import anyio.lowlevel
 from grpclib.const import Status
 from h2.errors import ErrorCodes
 
@@ -49,6 +48,7 @@ from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings, StallBudget
 from orbit_net._rpc.http2.receipts import RECEIPT_BYTES, RECEIPT_INTERVAL, confirm_arrival
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
 from orbit_net._rpc.transport.delivery import Delivery
+from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.redaction import quiet_hpack
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
@@ -279,6 +279,7 @@ class Connection:
         self._reading = self._writing = True
         self._ended = Signal()  # set when the reader, the writer or the connection ends
         self._read_scope = anyio.CancelScope()
+        self._fair_queue = current_fair_queue()
 
     def _ration(self, budget: MemoryBudget) -> None:
         """Report what arrives to a server's budget, and ask that before a large message gets credit."""
@@ -513,28 +514,29 @@ class Connection:
     async def _read(self, upkeep: ConnectionTimers) -> None:
         receive, wire, writer = self._transport.receive, self.wire, self.writer
         state, peer, guard = wire.state, wire.peer, wire.guard
-        current_time = clock()
+        current_time, queue = clock(), self._fair_queue
         unanswered, unanswered_since = 0, guard.now
         unprocessed = b""
         unnoted = 0
         while True:
             try:
-                if unprocessed:
-                    await anyio.lowlevel.checkpoint()
-                    data, unprocessed = unprocessed, b""
-                else:
-                    data = await receive()
-                    unnoted += len(data)
+                data = unprocessed or await receive()
             except anyio.EndOfStream:
+                await self._wait_to_fail_calls()
                 if not self._ending:
                     self._lose("the connection was closed by the peer", None)
                 self.dispatch(wire.receive_eof())
                 return
             except LOST as error:
+                await self._wait_to_fail_calls()
                 self._lose(describe_loss(error), error)
                 if not wire.peer.received:  # report what arrived instead of SETTINGS, which explains more
                     self.dispatch(wire.receive_eof())
                 return
+            if unprocessed or queue.is_full(len(data)):
+                # Not the source of the streams' messages: a ping or a reset must not wait behind those.
+                await queue.wait(wire, len(data))
+                unprocessed = b""
             now = current_time()
             if not writer.heard:
                 writer.heard, unanswered, unanswered_since = True, 0, now
@@ -552,6 +554,7 @@ class Connection:
                 unanswered -= len(unprocessed)
             if events:
                 self.dispatch(events)
+            unnoted += len(data) - len(unprocessed)
             if unnoted >= _NOTED_TOGETHER:
                 self._note_bytes(unnoted)
                 unnoted = 0
@@ -566,6 +569,11 @@ class Connection:
                 self.wake_writer()
                 if wire.outbox.control_size > wire.guard.limits.control_backlog:
                     await self._flush_control(upkeep.delivery)
+
+    async def _wait_to_fail_calls(self) -> None:
+        """Take turns with other lost connections of a server, each of which may cancel a hundred handlers."""
+        if not self.client and len(self._streams) > 1 and self._fair_queue.is_full(LARGE):
+            await self._fair_queue.wait(self.wire, LARGE)
 
     async def _flush_control(self, delivery: Delivery) -> None:
         """Stop reading until the control frames that the peer provoked are written (CVE-2019-9512 and similar)."""

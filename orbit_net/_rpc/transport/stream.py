@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 import anyio
-import anyio.lowlevel
 from h2.errors import ErrorCodes
 
 from orbit_net._base.observe.topics import stopwatch
@@ -16,6 +15,7 @@ from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.non_grpc_body import NonGrpcBody
 from orbit_net._rpc.http2.stream import DONE
+from orbit_net._rpc.transport.fair_queue import size_of
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import status_from_reset
 
@@ -74,6 +74,14 @@ class Waiter(Protocol):
         """Notify the waiter. Runs in the connection's reader: it must not block or use the connection."""
 
 
+class CallStart(Protocol):
+    """The start of a server call with one request. If the pacer has admitted it, the request does not queue again."""
+
+    @property
+    def is_paced(self) -> bool:
+        """Whether the running step of the handler has passed the pacer."""
+
+
 class StreamOutcome(Protocol):
     """How a stream of any protocol has ended."""
 
@@ -123,6 +131,7 @@ class Stream:
 
     __slots__ = (
         "_burst",
+        "_call_start",
         "_room",
         "_waiter",
         "connection",
@@ -151,6 +160,7 @@ class Stream:
         self.watcher: StreamWatcher | None = None
         self.meter: StreamMeter | None = None
         self._burst: Burst | None = None
+        self._call_start: CallStart | None = None
         self._waiter: Waiter | None = None
         self._room: anyio.Event | None = None
 
@@ -235,15 +245,16 @@ class Stream:
     async def receive(self) -> bytes | None:
         """Return the next gRPC message, or None if the stream has ended, failed (see ``failure``) or been released.
 
-        Returns a buffered message without waiting, but yields to the event loop every 64 messages or 10 ms.
+        Returns a buffered message without waiting, but yields to the event loop every 64 messages or 10 ms. While
+        received data keeps the loop busy, connections take turns.
         """
-        inbox = self.inbox
+        inbox, queue = self.inbox, self.connection._fair_queue  # noqa: SLF001
         if inbox:
             if self._burst is None and len(inbox) > 1:
                 self._burst = Burst()
-            if self._burst is not None and self._burst.is_over(stopwatch.now()):
+            if self._burst is not None and self._burst.is_over(stopwatch.now()) and not self._must_queue():
                 # A loop over buffered messages would otherwise starve other tasks, including the reader.
-                await anyio.lowlevel.checkpoint()
+                await queue.pause(self.connection)
                 if not inbox:  # an urgent failure came in the meantime
                     return None
         else:
@@ -252,6 +263,10 @@ class Stream:
                     return None
                 await self.arrival()
             self._burst = None
+        if stopwatch.now() >= queue.until and self._must_queue():
+            await queue.wait(self.connection, size_of(inbox))
+            if not inbox:
+                return None
         message = inbox.popleft()
         # Return flow-control credit on consumption, not on arrival: that is the backpressure (RFC 9113 §5.2).
         if self.connection.wire.return_credit(self.id, len(message) + PREFIX_SIZE):
@@ -263,6 +278,12 @@ class Stream:
             if meter.tells:
                 meter.on_received(message)
         return message
+
+    def _must_queue(self) -> bool:
+        """Return whether the next message has to wait for the connection's turn."""
+        if self._call_start is not None and self._call_start.is_paced:
+            return False
+        return self.connection._fair_queue.is_full(size_of(self.inbox))  # noqa: SLF001
 
     def send_headers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
         """Queue response headers."""

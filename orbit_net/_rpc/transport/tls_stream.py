@@ -18,7 +18,9 @@ from anyio.streams.tls import TLSAttribute
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.preface import describe_plain_client, describe_plain_server, is_tls
+from orbit_net._rpc.transport.fair_queue import SETUP, SMALL, current_fair_queue
 from orbit_net._rpc.transport.loss import LOST, describe_loss
+from orbit_net._rpc.transport.socket import peer_of
 from orbit_net._rpc.transport.socket_stream import SocketStream
 from orbit_net.errors import ConnectError
 
@@ -251,6 +253,9 @@ class TlsStream(ByteStream):
                 raise ConnectError(describe_plain_client(data) if self._server else describe_plain_server(data))
             begun = True
             self._incoming.write(data)
+            # The handshakes of one host share its turns, or each would get as much as an established connection.
+            if (queue := current_fair_queue()).is_full(SETUP):
+                await queue.wait(peer_of(self._transport).host, SETUP)
 
     async def _reject(self, alert: bytes) -> None:
         """Send an alert, and give the peer time to read it."""
@@ -308,6 +313,9 @@ class TlsStream(ByteStream):
                     self._discarded_at = anyio.current_time()
                 else:
                     self._incoming.write(data)
+                    # Each record takes a call of OpenSSL, and may hold a single byte or none.
+                    if len(data) > SMALL and (queue := current_fair_queue()).is_full(len(data)):
+                        await queue.wait(self, len(data))
 
     def _has_input(self) -> bool:
         """Return whether data, an alert or EOF has arrived, as opposed to nothing or only session tickets.

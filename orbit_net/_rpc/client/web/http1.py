@@ -26,12 +26,13 @@ from orbit_net._rpc.client.web.stream import headers_too_large
 from orbit_net._rpc.http2 import HeaderBlock
 from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.preface import is_tls
+from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._rpc.transport.freeze import Suspensions
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net._rpc.transport.tls_stream import TlsStream
-from orbit_net._rpc.web_format import HIGH_WATER, field_lines
+from orbit_net._rpc.web_format import HIGH_WATER, QUICK_CHUNKS, field_lines
 from orbit_net.errors import ConnectError, NetworkError
 from orbit_net.status import Status
 
@@ -285,6 +286,7 @@ class _Socket:
 
     async def _read(self, transport: ByteStream) -> Failure | None:
         """Read until the connection is of no more use, and return the failure of its request, if any."""
+        queue = current_fair_queue()
         while True:
             try:
                 data = await transport.receive()
@@ -295,6 +297,11 @@ class _Socket:
             if (exchange := self.exchange) is None:
                 return None
             failure = exchange.feed(data)
+            while exchange.has_chunks:
+                await queue.wait(self, LARGE)
+                if self.exchange is not exchange:
+                    return None
+                failure = exchange.parse()
             if failure is not None or not data:
                 return failure
             while self.exchange is exchange and exchange.stream.full and not self._is_broken:
@@ -341,6 +348,8 @@ class _Exchange:
         """The first bytes of the response."""
         self._burst = self._interim = 0
         self._http: h11.Connection | None = None
+        self.has_chunks = False
+        """Whether :meth:`parse` has stopped for lack of time, and must be called again before :meth:`feed`."""
 
     # --- the response ---
 
@@ -360,16 +369,27 @@ class _Exchange:
         if not b"HTTP/1.".startswith(self._start[:7]):
             return Failure(Status.UNAVAILABLE, f"the server does not speak HTTP/1.1: {_describe_start(self._start)}")
         http.receive_data(data)
+        return self.parse(is_eof=not data)
+
+    def parse(self, *, is_eof: bool = False) -> Failure | None:
+        """Parse the buffered bytes. Return a failure that ends the connection."""
+        http, stream, chunks = self._http, self.stream, 0
+        assert http is not None
+        self.has_chunks = False
         try:
             while (event := http.next_event()) is not h11.NEED_DATA:
                 if type(event) is h11.Data:
                     stream.on_body(bytes(event.data))
+                    chunks += 1
+                    if chunks > QUICK_CHUNKS and current_fair_queue().is_full(LARGE):
+                        self.has_chunks = True
+                        break
                 elif type(event) is h11.Response:
                     fields = list(event.headers)
                     self._socket.pool.note_keep_alive(dict(fields).get(b"keep-alive"))
                     stream.on_head(_head(event.status_code, fields))
                 elif type(event) is h11.EndOfMessage:
-                    if not data and (reason := self._socket.unverified_end()) is not None:
+                    if is_eof and (reason := self._socket.unverified_end()) is not None:
                         text = "and without Content-Length or chunked encoding the response may be truncated"
                         return Failure(Status.UNAVAILABLE, f"{reason}, {text}")
                     self._finish(reusable=http.their_state is h11.DONE and not any(http.trailing_data))
@@ -379,7 +399,7 @@ class _Exchange:
                     if self._interim > _MAX_INTERIM:
                         return Failure(Status.INTERNAL, f"the server sent more than {_MAX_INTERIM} interim responses")
         except h11.RemoteProtocolError as error:
-            return self._invalid(error) if data else self.lost("the connection was closed by the peer")
+            return self.lost("the connection was closed by the peer") if is_eof else self._invalid(error)
         return None
 
     def _finish(self, *, reusable: bool) -> None:

@@ -8,14 +8,13 @@ from dataclasses import replace
 from time import time
 from typing import TYPE_CHECKING, Protocol
 
-import anyio.lowlevel
-
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.client.stream import StatusOnly
 from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE, MessageError
 from orbit_net._rpc.http2.hpack import list_size
+from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue, size_of
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net._rpc.web_format import HIGH_WATER
 from orbit_net.errors import LocalProtocolError
@@ -103,6 +102,7 @@ class WebClientStream(ABC):
         self.connection = connection
         self.inbox: deque[bytes] = deque()
         self._burst = Burst()
+        self._fair_queue = current_fair_queue()
         self._template = template
         self._fields = fields
         self._limit = limit
@@ -295,12 +295,17 @@ class WebClientStream(ABC):
             self._waiter.set()
 
     async def receive(self) -> bytes | None:
-        if self._burst.is_over(stopwatch.now()):
-            await anyio.lowlevel.checkpoint()
+        queue = self._fair_queue
+        if self._burst.is_over(stopwatch.now()) and not queue.is_full(LARGE):
+            await queue.pause(self.connection)
         while not self.inbox:
             if self.done:
                 return None
             await self._wait()
+        if stopwatch.now() >= queue.until and queue.is_full(size := size_of(self.inbox)):
+            await queue.wait(self.connection, size)
+            if not self.inbox:  # an urgent failure came in the meantime
+                return await self.receive()
         message, was_full = self.inbox.popleft(), self.full
         self._buffered -= len(message) + PREFIX_SIZE
         if was_full and not self.full and self._exchange is not None:

@@ -27,10 +27,11 @@ from orbit_net._rpc.http2.connection_age import ConnectionAge
 from orbit_net._rpc.server.web.dispatcher import HttpError
 from orbit_net._rpc.server.web.exchange import BufferedExchange, Request, is_host
 from orbit_net._rpc.transport.delivery import Delivery
+from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
-from orbit_net._rpc.web_format import HIGH_WATER
+from orbit_net._rpc.web_format import HIGH_WATER, QUICK_CHUNKS
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
@@ -212,6 +213,7 @@ class Http1Connection:
         self._submit = submit
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=settings.max_header_list)
         self._heads = HeadCache()
+        self._fair_queue = current_fair_queue()
         self._send_now: Callable[[list[bytes]], bool] | None = getattr(transport, "send_now", None)
         self._exchange: Http1Exchange | None = None
         self._out: list[bytes] = []
@@ -221,6 +223,8 @@ class Http1Connection:
         """Bytes received beyond the current request."""
         self._pipelined = False
         """Whether those bytes wait for the writer task to parse them."""
+        self._has_chunks = False
+        """Whether the parser has stopped within a body for lack of time. The task that called it continues."""
         self._discarded = 0
         self._closing = False
         self._age = ConnectionAge(settings.life, born=began, chance=chance)
@@ -296,8 +300,12 @@ class Http1Connection:
         receive = self.transport.receive
         try:
             while True:
+                if self._fair_queue.is_full(len(data)):
+                    await self._fair_queue.wait(self, len(data))
                 if data and not self._closing:
                     self._received(data)
+                if self._has_chunks:
+                    await self._parse_chunks()
                 while self._paused:
                     if self._exchange is not None:
                         self._read_due = inf
@@ -344,8 +352,15 @@ class Http1Connection:
             self._discarded += len(data)
         self._parse()
 
+    async def _parse_chunks(self) -> None:
+        while self._has_chunks:
+            await self._fair_queue.wait(self, LARGE)
+            if self._has_chunks:  # unless the other task has parsed them
+                self._parse()
+
     def _parse(self) -> None:
-        """Process the buffered bytes, up to the end of one request."""
+        """Process the buffered bytes, up to the end of one request. Call :meth:`_parse_chunks` afterwards."""
+        self._has_chunks = False
         exchange, is_new = self._exchange, False
         # The next request waits until the last response is written, which bounds the queue.
         self._pipelined = exchange is None and self._writing
@@ -413,10 +428,14 @@ class Http1Connection:
         return self._exchange
 
     def _parse_body(self, exchange: Http1Exchange) -> None:
-        http = self._http
+        http, chunks = self._http, 0
         while isinstance(event := http.next_event(), h11.Data):
             exchange.awaits_continue = False
             exchange.feed(event.data)
+            chunks += 1
+            if chunks > QUICK_CHUNKS and self._fair_queue.is_full(LARGE):
+                self._has_chunks = True
+                break
         if isinstance(event, h11.EndOfMessage):
             self._end_request(exchange, b"", http.trailing_data[0])
         else:
@@ -519,7 +538,10 @@ class Http1Connection:
                     break
                 if self._pipelined:
                     await anyio.lowlevel.checkpoint()
+                    if self._fair_queue.is_full(self._unparsed):
+                        await self._fair_queue.wait(self, self._unparsed)
                     self._parse()
+                    await self._parse_chunks()
                     self.changed.set()
                 else:
                     await self._wake_writer.wait()

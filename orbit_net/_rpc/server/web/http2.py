@@ -60,10 +60,10 @@ class Http2Exchange(Exchange):
 
     @property
     def buffered(self) -> int:
-        return self._stream._buffered  # noqa: SLF001 - not part of the public class
+        return sum(map(len, self._stream.inbox))
 
     def discard(self) -> None:
-        self._stream._discard_input()  # noqa: SLF001
+        self._stream._discard_input()  # noqa: SLF001 - not part of the public class
 
     def take(self) -> bytes:
         stream = self._stream

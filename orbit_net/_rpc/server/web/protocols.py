@@ -12,8 +12,6 @@ from binascii import a2b_base64
 from collections import deque
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
-import anyio.lowlevel
-
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.codec.json_codec import dump_json
@@ -24,6 +22,7 @@ from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, decode_message
 from orbit_net._rpc.server.web.error_details import Detail, read_details
 from orbit_net._rpc.server.web.responses import head_template, respond, start
+from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue, size_of
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net._rpc.web_format import (
     CONNECT_CODES,
@@ -45,7 +44,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.server.memory.claim import Claim
     from orbit_net._rpc.server.web.exchange import Exchange, Request
-    from orbit_net._rpc.transport.stream import StreamMeter
+    from orbit_net._rpc.transport.stream import CallStart, StreamMeter
 
 _AFTER_PADDING: Final = re.compile(rb"(?<==)(?=[^=])")
 
@@ -108,6 +107,7 @@ class WebStream(ABC):
     failure: Failure | None = None
     meter: StreamMeter | None = None
     on_failure: Callable[[], None] | None = None
+    _call_start: CallStart | None = None
     _started = _released = _waiting = False
     _status = Status.CANCELLED
 
@@ -119,6 +119,7 @@ class WebStream(ABC):
         self.writer = exchange.writer
         self.inbox: deque[bytes] = deque()
         self._burst = Burst()
+        self._fair_queue = current_fair_queue()
         self.exchange = exchange
         self._templates = templates
         self._configured_limit = limit
@@ -171,12 +172,24 @@ class WebStream(ABC):
         # The body is read only by pulling, so not pulling makes a large message wait for memory.
         if self._kept > SMALL and (claim := self._memory_claim()) and not claim.has_room(self._lacking):
             await claim.room()
-        elif not self._pull():
-            self._waiting = True
-            try:
+            return
+        self._waiting = True
+        try:
+            if (size := self.exchange.buffered) and self._must_queue(size):
+                await self._fair_queue.wait(self._source, size)
+            if not self._pull():
                 await self._wait()
-            finally:
-                self._waiting = False
+        finally:
+            self._waiting = False
+
+    def _must_queue(self, size: int) -> bool:
+        """Return whether ``size`` bytes of the request have to wait for the connection's turn."""
+        return not (self._call_start is not None and self._call_start.is_paced) and self._fair_queue.is_full(size)
+
+    @property
+    def _source(self) -> object:
+        """The connection whose turns the request shares. Through ASGI, only its address identifies it."""
+        return self.peer.address or self.writer
 
     @property
     def _kept(self) -> int:
@@ -226,12 +239,16 @@ class WebStream(ABC):
             raise MessageError(Status.INTERNAL, "the stream ended in the middle of a message")
 
     async def receive(self) -> bytes | None:
-        if self._burst.is_over(stopwatch.now()):
-            await anyio.lowlevel.checkpoint()
+        if self._burst.is_over(stopwatch.now()) and not self._must_queue(LARGE):
+            await self._fair_queue.pause(self._source)
         while not self.inbox:
             if self.ended or self.failure is not None or self._released:
                 return None
             await self.arrival()
+        if stopwatch.now() >= self._fair_queue.until and self._must_queue(size := size_of(self.inbox)):
+            await self._fair_queue.wait(self._source, size)
+            if not self.inbox:  # another task has taken it
+                return await self.receive()
         message = self.inbox.popleft()
         if (meter := self.meter) is not None:
             meter.received_bytes += len(message)

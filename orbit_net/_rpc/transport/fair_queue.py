@@ -1,0 +1,260 @@
+"""Bounds the time that received input takes in one pass of the event loop, and shares it among connections::
+
+    if queue.is_full(size):
+        await queue.wait(connection, size)
+    process(piece)
+
+A *piece* is work of a few milliseconds: the frames of one read, one message, or a step of a TLS handshake. An event
+loop runs everything that is ready in one pass, so 25,000 streams with one piece each would hold it for minutes.
+
+The first piece opens a *window* of time, and those within it only read the stopwatch. A callback notes the end of that
+pass. A piece that comes after the window opens the next one if the pass has ended, and otherwise waits. So a loop with
+short passes pays one callback per window. An idle loop has none, and a frozen clock delays nothing.
+
+Waiting pieces run in *rounds*, one in a pass, each with a window of its own. A few passes without a round follow a long
+one, so that a call, which needs several passes, does not meet a round in each.
+
+The order is that of weighted fair queueing. A piece's *tag* is the number of bytes that each connection will have had
+processed when it is done, if all get equal shares. The lowest tag goes first. So a small piece overtakes large ones,
+and the backlog of a connection delays mostly that connection. The order uses bytes because the time of a piece is not
+known before it has run, and its end is in the caller's code.
+
+The pacer is separate: it orders the starts of calls mostly by age, and takes their waits as evidence for shedding.
+Nothing is shed here. Each waiting piece is a task, so the limits on connections and streams bound the queue.
+"""
+
+from __future__ import annotations
+
+import threading
+from bisect import bisect_left, insort
+from contextlib import suppress
+from contextvars import Context
+from dataclasses import dataclass
+from itertools import count
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import anyio.lowlevel
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.observe.topics import stopwatch
+from orbit_net._rpc.burst import BUDGET
+from orbit_net._rpc.http2.deframer import CompressedMessage
+
+if TYPE_CHECKING:
+    from collections import deque
+
+    from orbit_net._base.aio.backend import EventLoop, Wakeup
+
+SMALL: Final = 512
+"""Bytes up to which a piece takes about as long as a small call, whatever it holds."""
+LARGE: Final = 32_768
+"""Bytes that can use up a window. A larger piece counts as no more, because it is either cheap or done in slices."""
+SETUP: Final = 4_096
+"""Bytes that take as long as a step in setting up a connection, such as the signature of a TLS handshake."""
+_GRACE: Final = 0.04
+"""Seconds after the window in which small pieces still run. Waiting would add a tenth to the cost of a small call."""
+_SPARE: Final = 4_096
+"""Bytes that still run after the window, however late. Other tasks may have used it up, and delay no light input."""
+_PER_PIECE: Final = 128
+"""Bytes that stand for the fixed cost of a piece, or of a buffered message."""
+_REST: Final = 3
+"""Passes without a round after a long one: enough to read a request, run its handler and write the response."""
+_ROUNDS_PER_REST: Final = 8
+"""Long rounds between rests if other tasks make every pass long. A rest then only measures whether they still do."""
+_WINDOW_AND_PIECE: Final = 2 * BUDGET
+"""Seconds of a pass with a window that may be the work of pieces, the last of which begins at the window's end."""
+_SHARE_OF_LOOP: Final = 2
+"""Seconds of a round for each second that other tasks take from one round to the next."""
+_MAX_ROUND: Final = 0.06
+"""The longest window of a round, in seconds. The calls that it reads take up to twice as long to start."""
+_PER_TRY: Final = 0.001
+"""Seconds of its window for which a round tries at least one piece. A vain try costs a hundredth of that."""
+
+
+@dataclass(slots=True, eq=False)
+class _Piece:
+    size: int
+    wakeup: Wakeup | None = None
+    """None from the moment that a round has chosen it."""
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """The waiting pieces of one source: their number, and the tag of the last."""
+
+    pieces: int = 0
+    tag: float = 0.0
+
+
+def size_of(inbox: deque[bytes]) -> int:
+    """Estimate the bytes to decode in a stream's buffered messages, of which there must be one."""
+    first = inbox[0]
+    return LARGE if type(first) is CompressedMessage else (len(first) + _PER_PIECE) * len(inbox)
+
+
+class FairQueue:
+    """The pieces of input that wait for one event loop.
+
+    Attributes:
+        until: The stopwatch time at which the window ends. Before it, a hot path need not call :meth:`is_full`.
+        paced: The seconds that starts of calls have taken in this pass. The pacer adds them. Rounds must not grow with
+            them, because its allowance grows with the rounds.
+    """
+
+    def __init__(self, backend: EventLoop) -> None:
+        self.backend = backend
+        self.until = -inf
+        self.paced = 0.0
+        self._has_pass_ended = True
+        """Whether the pass that opened the window has ended."""
+        self._spare = _SPARE
+        self._is_scheduled = False
+        self._waiting: list[tuple[float, int, _Piece]] = []
+        """Sorted by tag, and then by arrival."""
+        self._arrivals = count()
+        self._backlogs: dict[object, _Backlog] = {}
+        self._served = 0.0
+        """The bytes that a connection has had processed if it always had a backlog: the virtual time of the tags."""
+        self._round_seconds = BUDGET
+        self._round_until = -inf
+        self._woken = self._started = 0
+        self._rests = self._long_rounds = 0
+        self._pass_began = self._last_rest = 0.0
+        self._others = 0.0
+        """The seconds that other tasks take in a pass."""
+
+    def is_full(self, size: int) -> bool:
+        """Return whether a piece of ``size`` bytes must :meth:`wait`."""
+        now = stopwatch.now()
+        if now < self.until:
+            return False
+        if self._has_pass_ended:
+            self._open_window(now + BUDGET)
+            return False
+        if size <= SMALL and now < self.until + _GRACE:
+            return False
+        if size + _PER_PIECE > self._spare:
+            return True
+        self._spare -= size + _PER_PIECE
+        return False
+
+    async def pause(self, source: object) -> None:
+        """Yield the event loop after a burst of messages. The next pass would be ahead of the pieces that wait."""
+        if self._waiting:
+            await self.wait(source, LARGE)
+        else:
+            await anyio.lowlevel.checkpoint()
+
+    async def wait(self, source: object, size: int) -> None:
+        """Wait until a piece may run, which it must do without an await. The pieces of a ``source`` share its turns."""
+        piece = _Piece(min(size, LARGE) + _PER_PIECE)
+        backlog = self._backlogs.setdefault(source, _Backlog())
+        backlog.pieces += 1
+        tag = backlog.tag = max(backlog.tag, self._served) + piece.size
+        entry = (tag, next(self._arrivals), piece)
+        insort(self._waiting, entry)
+        try:
+            await self._wait_for_round(piece)
+            while not self._try_start():  # it keeps its place
+                await self._wait_for_round(piece)
+            self._served += piece.size / len(self._backlogs)
+        finally:
+            del self._waiting[bisect_left(self._waiting, entry)]
+            backlog.pieces -= 1
+            if not backlog.pieces:
+                del self._backlogs[source]
+
+    async def _wait_for_round(self, piece: _Piece) -> None:
+        wakeup = piece.wakeup = self.backend.new_wakeup()
+        self._schedule()
+        try:
+            await wakeup.wait()
+        finally:
+            if piece.wakeup is not wakeup:  # a round has chosen it
+                self._woken -= 1
+
+    def _try_start(self) -> bool:
+        """Return whether the round has time for another piece. Its first always runs."""
+        now = stopwatch.now()
+        if not self._started:
+            self._round_until = now + self._round_seconds
+            self._open_window(self._round_until)
+        elif now >= self._round_until:
+            return False
+        self._started += 1
+        return True
+
+    def _open_window(self, until: float) -> None:
+        self.until = until
+        self._spare = _SPARE
+        self._has_pass_ended = False
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            with suppress(RuntimeError):  # the event loop has closed
+                Context().run(self.backend.call_next, self._end_of_pass)
+
+    def _end_of_pass(self) -> None:
+        own = self.paced + (0.0 if self._has_pass_ended else _WINDOW_AND_PIECE)
+        self.paced = 0.0
+        self._is_scheduled = False
+        self._has_pass_ended = True
+        if not self._waiting:
+            if self._rests:  # their measurement is incomplete
+                self._others = 0.0
+            self._started = self._rests = 0
+            return
+        # trio runs a pass in either direction, so the tasks of the last round may be still to come.
+        if not self._woken:
+            now = stopwatch.now()
+            if self._rests:
+                self._end_rest(now - self._pass_began - own)
+            elif self._started and now >= self._round_until:
+                self._plan_rest()
+            self._pass_began = now
+            if not self._rests:
+                self._begin_round()
+        self._schedule()
+
+    def _plan_rest(self) -> None:
+        """Leave the next passes without a round, since the last was long."""
+        self._long_rounds += 1
+        if self._others < BUDGET or self._long_rounds >= _ROUNDS_PER_REST:
+            self._rests, self._long_rounds = _REST, 0
+            self._others = self._last_rest = inf
+
+    def _end_rest(self, others: float) -> None:
+        """Size the rounds by a pass without one, in which other tasks have taken ``others`` seconds."""
+        self._rests -= 1
+        # The least, because some passes run what the round has caused, and counting that would make rounds grow.
+        # Of two passes together, because on trio a task may run before this callback in one and after it in the next.
+        self._others = min(self._others, (self._last_rest + others) / 2)
+        self._last_rest = others
+        if not self._rests:
+            self._round_seconds = min(max(BUDGET, _SHARE_OF_LOOP * (_REST + 1) * self._others), _MAX_ROUND)
+
+    def _begin_round(self) -> None:
+        tries = max(2 * self._started, round(self._round_seconds / _PER_TRY))
+        self._started = 0
+        for _, _, piece in self._waiting[:tries]:
+            wakeup, piece.wakeup = piece.wakeup, None
+            assert wakeup is not None
+            self._woken += 1
+            wakeup.set()
+
+
+class _LastQueue(threading.local):
+    queue: FairQueue | None = None
+
+
+_last: Final = _LastQueue()
+
+
+def current_fair_queue() -> FairQueue:
+    """Return the queue of the running event loop, which all its servers and channels share."""
+    if _last.queue is None or not _last.queue.backend.is_here():
+        _last.queue = FairQueue(current_backend())
+    return _last.queue
