@@ -1,8 +1,9 @@
 """Lets a caller count the work of one decoding, and interrupt it. Decoders report to the meter, if one is set.
 
-Work is counted in *units*: about one field, which takes a quarter of a microsecond and 64 bytes of memory. Counting
-instead of timing makes the points of interruption the same on every machine. :mod:`orbit_net._rpc.reading` sets the
-meter, and only for large messages. Without one, every function here does nothing.
+Work is counted in *units*: about one field, which takes a quarter of a microsecond and 64 bytes of memory. So the
+count bounds a step even while the clock is virtual, and estimates the message's size. :mod:`orbit_net._rpc.reading`
+sets the meter, and only for large messages.
+Without one, every function here does nothing.
 """
 
 from __future__ import annotations

@@ -75,8 +75,8 @@ def decompress_if_small(
     message: bytes, encoding: str | None, accepted: Collection[str], limit: int, small: int
 ) -> bytes | Inflater:
     """Return the decompressed bytes if neither they nor ``message`` exceed ``small``, and else a new inflater."""
-    if len(message) <= small:
-        inflater = Inflater(message, encoding, accepted, limit)
+    inflater = Inflater(message, encoding, accepted, limit)
+    if len(message) <= small and (encoding != "gzip" or inflater.expected_size <= small):
         while inflater.size <= small:
             if inflater.advance(steps=1) and inflater.size <= small:
                 return inflater.take()

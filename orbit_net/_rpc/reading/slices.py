@@ -23,6 +23,7 @@ from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.codec.meter import current_meter
 
 if TYPE_CHECKING:
@@ -30,6 +31,10 @@ if TYPE_CHECKING:
 
 SLICE: Final = 12_000
 """Units of work in one slice: 3 to 5 ms. A small call needs three passes of the loop, and a switch costs 0.1 ms."""
+_SLICE_SECONDS: Final = 0.004
+"""The time after which a slice ends earlier. A unit of some input, such as deeply nested groups, takes much longer."""
+_ATTEMPT_SECONDS: Final = 0.025
+"""The same for an attempt. Ordinary data uses up its allowance first."""
 _PATIENCE: Final = 0.02
 """Seconds for which the event loop waits for one slice."""
 
@@ -41,10 +46,11 @@ class Stopped(BaseException):
 class Attempt:
     """The meter of a decoding on the event loop's thread, which gives up after ``allowance`` units."""
 
-    __slots__ = ("_allowance", "units")
+    __slots__ = ("_allowance", "_until", "units")
 
     def __init__(self, allowance: float = inf) -> None:
         self._allowance = allowance
+        self._until = inf if allowance == inf else stopwatch.now() + _ATTEMPT_SECONDS
         self.units = 0
 
     def run(self, decode: Callable[[bytes], Any], data: bytes) -> Any:
@@ -57,11 +63,11 @@ class Attempt:
 
     def add(self, units: int) -> None:
         self.units += units
-        if self.units > self._allowance:
+        if self.units > self._allowance or stopwatch.now() > self._until:
             raise Stopped
 
     def before_user_code(self) -> None:
-        self._allowance = inf  # starting again would run that code twice
+        self._allowance = self._until = inf  # starting again would run that code twice
 
 
 class SlicedDecoding:
@@ -79,6 +85,7 @@ class SlicedDecoding:
         self._job: tuple[Callable[[bytes], Any], bytes] | None = (decode, data)
         self._is_finished = self._is_abandoned = False
         self._pause_at = SLICE
+        self._until = inf
         self._message: Any = None
         self._error: BaseException | None = None
         # SimpleQueue.put() may be called from a finalizer, unlike the methods of an Event.
@@ -91,6 +98,7 @@ class SlicedDecoding:
         """Let the decoder do one slice, and return whether it has finished. Blocks for that long."""
         if not (self.is_running or self._is_finished):
             self.is_running = True
+            self._until = stopwatch.now() + _SLICE_SECONDS
             if self._job is None:
                 self._to_thread.put(None)
             else:
@@ -149,7 +157,8 @@ class SlicedDecoding:
 
     def add(self, units: int) -> None:
         self.units += units
-        if self.units >= self._pause_at and not self._is_abandoned:
+        is_due = self.units >= self._pause_at or stopwatch.now() > self._until
+        if is_due and not self._is_abandoned:
             self._pause_at = self.units + SLICE
             self._hand_back()
             self._to_thread.get()

@@ -18,7 +18,7 @@ from support.batches import CHAT, ECHO, Batches, Lenient, blob, chat, decoder_th
 from support.settle import stand_still, until
 from support.web import JSON, web_client
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("unpaced")]
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from support.batches import blob, decoder_threads, messages, rows
 from support.seeding import SEED
 from support.settle import turns, until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("unpaced")]
 
 SENDER = Sender("request", "host", "connection")
 
@@ -116,6 +116,19 @@ async def test_reading_that_is_cancelled_at_every_pause_still_finishes():
             message = await reading.finish()
     assert message == rows(20_000)
     assert 5 < polls < 100
+
+
+async def test_slice_of_slow_work_ends_by_the_clock(monkeypatch):
+    clock = [0.0]
+    monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: clock[0])
+
+    def slow(_):
+        for _ in range(100):
+            clock[0] += 0.001
+            report(1)
+
+    _, passes = await finish_counting_passes(Reading(b"", slow, SENDER))
+    assert passes >= 15
 
 
 async def test_dropped_reading_stops_its_decoder():
