@@ -26,7 +26,6 @@ from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata
 from orbit_net._rpc.reading.lanes import Sender
 from orbit_net._rpc.reading.reading import Reading
-from orbit_net._rpc.server.memory.claim import Claim
 from orbit_net._rpc.server.request import metadata_of
 from orbit_net._rpc.server.responder import Responder
 from orbit_net._rpc.server.response import (
@@ -122,7 +121,6 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     _received = 0
     _unfinished: bytes | Reading | None = None
     """A request whose hooks were cancelled, or that is being decoded. The next receive continues with it."""
-    _claim: Claim | None = None
     _arrival: Arrival | None = None
     _report: ServerReport | None = None
     _thread: HandlerThread | None = None
@@ -379,7 +377,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
 
     async def _finish_reading(self, reading: Reading) -> Any:
         """Return the message of ``reading``, within the server's budget of memory."""
-        claim = self._open_claim()
+        claim = self._context.memory.claim_of(self._stream)
         claim.is_reading = True
         try:
             return await reading.finish(claim)
@@ -388,12 +386,6 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             if reading.has_ended and not claim.is_closed:
                 self.message_size = len(reading.data)
                 self._context.memory.settle(claim, reading.memory)
-
-    def _open_claim(self) -> Claim:
-        if self._claim is None:
-            self._claim = Claim(self._context.memory, self._stream)
-            self._claim.is_closed = self._stream not in self._context.memory.calls
-        return self._claim
 
     def _wrong_count(self) -> GRPCError:
         text = f"{self.method} takes one message, and the request had {len(self._stream.inbox)}"
@@ -503,12 +495,13 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         if self._watches_drain:
             self._context.drain.remove(self)
         self._stream.on_failure = None
-        self._context.memory.calls.pop(self._stream, None)
-        if self._claim is not None:
+        memory = self._context.memory
+        memory.calls.pop(self._stream, None)
+        if self._stream in memory.claims:
             if isinstance(self._unfinished, Reading):
                 self._unfinished.abandon()
             self._unfinished = None
-            self._context.memory.close(self._claim)
+            memory.close(self._stream)
         if not self._finished:  # only when the server or the program is shutting down
             self._try_trailers(Status.UNAVAILABLE, "the server is shutting down")
         try:

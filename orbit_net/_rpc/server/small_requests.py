@@ -1,8 +1,10 @@
-"""The size limit of the built-in methods that anyone may call: health checks, reflection and the nodes' handshake."""
+"""The limits of the built-in methods that anyone may call: health checks, reflection and the nodes' handshake."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._rpc.transport.fair_queue import SETUP, current_fair_queue
 
 if TYPE_CHECKING:
     from grpclib.const import Handler
@@ -11,6 +13,8 @@ if TYPE_CHECKING:
 
 _MAX_REQUEST: Final = 8_192
 """Bytes, uncompressed. These requests hold one name: a service's of up to 1 KiB, or a node's of up to 4 KiB."""
+_FEW_CALLS: Final = 4
+"""Open calls of a connection above which these methods take turns in a long pass of the event loop."""
 
 
 def with_small_requests(mapping: dict[str, Handler]) -> dict[str, Handler]:
@@ -21,6 +25,9 @@ def with_small_requests(mapping: dict[str, Handler]) -> dict[str, Handler]:
 def _limited(handler: Handler) -> Handler:
     async def handle(call: ServerStream[Any, Any]) -> None:
         call.limit_messages(_MAX_REQUEST)
+        # These calls skip the pacer. A prober has one at a time, and does not wait here either.
+        if call._stream.connection.open_streams > _FEW_CALLS and (queue := current_fair_queue()).is_full(SETUP):  # noqa: SLF001
+            await queue.wait((call.writer, "small requests"), SETUP)
         await handler.func(call)
 
     return handler._replace(func=handle)

@@ -50,6 +50,10 @@ class CallConnection(Protocol):
         """Whether nothing can be sent any more."""
 
     @property
+    def open_streams(self) -> int:
+        """The number of calls on the connection."""
+
+    @property
     def writer(self) -> Corkable:
         """The writer of the connection."""
 

@@ -20,6 +20,8 @@ from orbit_net._rpc.server.runner import HandlerRunner
 from orbit_net._rpc.transport.fair_queue import LARGE, FairQueue, current_fair_queue
 from orbit_net._rpc.transport.tls_stream import TlsStream
 from orbit_net.client import Channel
+from orbit_net.codec import Codec
+from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.server import Server
 from support import rawframes as raw
 from support.certificates import Site
@@ -282,6 +284,18 @@ async def test_flood_of_health_checks_takes_turns_with_a_prober(work, content_ty
             assert work.pieces < 60
             await work.reach(90)
     assert work.longest <= FEW
+
+
+async def test_flood_of_empty_checks_of_the_built_in_health_service_takes_turns(work, monkeypatch):
+    work.charge(monkeypatch, Codec, "encode", 0.001)
+    flood = opened(90, "/grpc.health.v1.Health/Check") + sent(90, raw.message(b""), end=True)
+    async with Server([GrpcHealthService(HealthRegistry())]) as server, watched(work) as tasks:
+        ours, theirs = memory_pair()
+        tasks.start_soon(server.serve_stream, theirs)
+        async with ours:
+            await ours.send(HELLO + flood)
+            await work.reach(90)
+    assert work.longest <= 40
 
 
 @pytest.mark.parametrize("path", ["/test.Echo/Unary", "/grpc.health.v1.Health/Check"])

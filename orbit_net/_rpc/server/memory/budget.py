@@ -30,25 +30,24 @@ these cases the choice is between some calls and the process.
 **Cost.** Nothing is counted per small message. Readers and decoders report bytes in batches, and
 every few megabytes the budget looks at the process. Only if that is filling up does a survey visit the calls.
 """
-# ruff: noqa: SLF001 - the memory of a call is not part of its public API
 
 from __future__ import annotations
 
 import logging
 import sys
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._rpc.codec.meter import SMALL
+from orbit_net._rpc.server.memory.claim import Claim
 from orbit_net._rpc.server.memory.process import ProcessMemory, worker_count
 from orbit_net._rpc.server.memory.survey import Survey, connection_of, is_starved
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.server.call import ServerStream
-    from orbit_net._rpc.server.memory.claim import Claim
+    from orbit_net._rpc.server.memory.survey import OpenCall
     from orbit_net._rpc.server.settings import ServerSettings
     from orbit_net._rpc.server.stream import CallStream
     from orbit_net._rpc.transport.timers import Timer, Timers
@@ -79,7 +78,7 @@ _BYTES_A_CALL: Final = 4_096
 _QUICK_GROWTH: Final = 0.02
 """A growth of the process, as a share of its limit, that makes a survey due."""
 _SECONDS_A_CALL: Final = 0.000_02
-"""The delay of a survey after memory was freed, per open call: ten times what the survey takes."""
+"""The delay of a survey after memory was freed, per open call: several times what the survey takes."""
 _TICK: Final = 1.0
 """Seconds between surveys while the server is crowded, and between admissions by the third rule if none finishes."""
 _STALLED_TICKS: Final = 10
@@ -96,11 +95,13 @@ class RequestMemory:
 
     Attributes:
         calls: The open calls, by stream. Each adds and removes itself.
+        claims: The accounts of those that have had a large message. Such a call must :meth:`close` its own.
         limit: The budget in bytes.
     """
 
     def __init__(self, settings: ServerSettings, timers: Timers) -> None:
-        self.calls: dict[CallStream, ServerStream[Any, Any]] = {}
+        self.calls: dict[CallStream, OpenCall] = {}
+        self.claims: dict[CallStream, Claim] = {}
         self._process = ProcessMemory()
         size = self._process.size
         self._default = sys.maxsize if size is None else int(size * _DEFAULT_SHARE / worker_count.get())
@@ -131,16 +132,25 @@ class RequestMemory:
             if self._until_look < 0:
                 self._look()
 
-    def claim_of(self, stream: CallStream) -> Claim | None:
-        """Return the account of a stream's call, or None if it has no open call."""
-        call = self.calls.get(stream)
-        return None if call is None else call._open_claim()
+    def claim_of(self, stream: CallStream) -> Claim:
+        """Return the account of a stream's call. It is closed if that call has ended."""
+        if (claim := self.claims.get(stream)) is None:
+            claim = Claim(stream, self.has_room, self.note)
+            if stream in self.calls:
+                self.claims[stream] = claim
+            else:
+                claim.is_closed = True
+        return claim
+
+    def survey(self) -> Survey:
+        """Add up what the calls hold now."""
+        return Survey(self.calls, self.claims)
 
     def has_room(self, claim: Claim, size: int) -> bool:
         """Return whether a large message may proceed. If not, ``claim.resume()`` is called when it may."""
         if not (self._is_crowded or self._waiting) or claim.admitted_at is not None:
             return True
-        if self.calls[claim.stream].cancelled:  # its handler is cleaning up
+        if claim.is_closed or self.calls[claim.stream].cancelled:  # its handler is cleaning up
             return True
         if claim not in self._waiting:
             claim.wanted, claim.waiting_since = size, self._timers.now()
@@ -151,7 +161,7 @@ class RequestMemory:
     def credit_for(self, stream: CallStream, size: int) -> int:
         """Return how much credit to grant now for the ``size`` bytes that an HTTP/2 stream's message lacks."""
         claim = self.claim_of(stream)
-        if claim is None or claim.promised:
+        if claim.is_closed or claim.promised:
             return size
         if not self.has_room(claim, size):
             return 0
@@ -172,8 +182,9 @@ class RequestMemory:
         if self._waiting:
             self._survey_soon()
 
-    def close(self, claim: Claim) -> None:
+    def close(self, stream: CallStream) -> None:
         """Free the account of a call that has ended."""
+        claim = self.claims.pop(stream)
         claim.is_closed = True
         self.settle(claim, 0)
         claim.wake()
@@ -228,7 +239,7 @@ class RequestMemory:
     def _act(self, share: float | None) -> None:
         now = self._timers.now()
         self._reconsider(now)
-        survey = Survey(self.calls.values())
+        survey = self.survey()
         self._since_survey = 0
         self._surveyed_use = survey.used
         self._surveyed_worst = survey.worst
@@ -271,13 +282,13 @@ class RequestMemory:
         if self._errors.count(now):
             _log.warning(
                 "the process is nearly out of memory; ending the calls that hold most, starting with those of %s",
-                largest[0].call.peer,
+                largest[0].stream.connection.peer,
             )
         for holding in largest:
             if excess <= 0:
                 return
             excess -= holding.worst
-            _end(holding.call, _IN_DANGER)
+            _end(holding.stream, _IN_DANGER)
 
     def _reset_stalled(self, survey: Survey, excess: int) -> None:
         before, self._stalled = self._stalled, {}
@@ -289,12 +300,12 @@ class RequestMemory:
                 self._stalled[stream] = holding.buffered, ticks
                 if ticks >= _STALLED_TICKS:
                     stalled.append(holding)
-        stalled.sort(key=lambda holding: survey.by_connection[connection_of(holding.call._stream)], reverse=True)
+        stalled.sort(key=lambda holding: survey.by_connection[connection_of(holding.stream)], reverse=True)
         for holding in stalled:
             if excess <= 0:
                 return
             excess -= holding.total
-            _end(holding.call, _STALLED)
+            _end(holding.stream, _STALLED)
 
     def _admit(self, survey: Survey, room: int, now: float) -> None:
         """Apply the three rules to the waiting messages."""
@@ -305,7 +316,7 @@ class RequestMemory:
         # A message that has arrived comes first, since it needs no further buffer.
         for claim in sorted(self._waiting, key=lambda claim: (not claim.is_reading, held[connection_of(claim.stream)])):
             holding = survey.holdings.get(claim.stream)
-            if holding is None or holding.call.cancelled:
+            if holding is None or claim.stream.failure is not None:
                 del self._waiting[claim]
                 claim.wake()
                 continue
@@ -339,11 +350,11 @@ class RequestMemory:
                 claim.waiting_since = now
             elif now >= claim.waiting_since + self._patience:
                 del self._waiting[claim]
-                _end(self.calls[claim.stream], _WAITED)
+                _end(claim.stream, _WAITED)
                 claim.wake()
 
 
-def _end(call: ServerStream[Any, Any], reason: str) -> None:
+def _end(stream: CallStream, reason: str) -> None:
     """Fail a call with RESOURCE_EXHAUSTED, which cancels its handler. That may take long on a busy event loop."""
-    call._stream._discard_input()
-    call._stream.fail(Failure(Status.RESOURCE_EXHAUSTED, reason, urgent=True))
+    stream._discard_input()  # noqa: SLF001 - not part of the public class
+    stream.fail(Failure(Status.RESOURCE_EXHAUSTED, reason, urgent=True))

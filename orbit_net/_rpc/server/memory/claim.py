@@ -13,12 +13,13 @@ from orbit_net._rpc.transport.stream import Stream
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.server.memory.budget import RequestMemory
+    from collections.abc import Callable
+
     from orbit_net._rpc.server.stream import CallStream
 
 
 class Claim(Supervisor):
-    """The account of one call. Most calls never need one.
+    """The account of one call. Most calls never need one. ``has_room`` and ``note`` are the methods of the budget.
 
     Attributes:
         decoded: The estimated memory of the last large message that the handler has received.
@@ -31,14 +32,15 @@ class Claim(Supervisor):
         is_reading: Whether the message has arrived, and a task waits for its decoding.
     """
 
-    def __init__(self, memory: RequestMemory, stream: CallStream) -> None:
+    def __init__(self, stream: CallStream, has_room: Callable[[Claim, int], bool], note: Callable[[int], None]) -> None:
         self.stream = stream
         self.decoded = self.working = self.promised = self.wanted = 0
         self.waiting_since = inf
         self.admitted_at: float | None = None
         self.is_guest = False
         self.is_reading = self.is_closed = False
-        self._memory = memory
+        self._has_room = has_room
+        self._note = note
         self._changed = Signal()
 
     def check(self) -> None:
@@ -47,14 +49,14 @@ class Claim(Supervisor):
 
     def has_room(self, size: int) -> bool:
         self.check()
-        return self._memory.has_room(self, size)
+        return self._has_room(self, size)
 
     async def room(self) -> None:
         await self._changed.wait()
 
     def holds(self, size: int) -> None:
         grown, self.working = size - self.working, size
-        self._memory.note(grown)
+        self._note(grown)
 
     def wake(self) -> None:
         """Wake the task that waits in :meth:`room`."""

@@ -1,18 +1,18 @@
 """Adds up the memory that a server's open calls hold, for each connection."""
-# ruff: noqa: SLF001 - the memory of a call is not part of its public API
+# ruff: noqa: SLF001 - the buffers of a stream are not part of its public API
 
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.transport.stream import Stream
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Mapping
 
-    from orbit_net._rpc.server.call import ServerStream
+    from orbit_net._rpc.server.memory.claim import Claim
     from orbit_net._rpc.server.stream import CallStream
 
 _MESSAGE_OVERHEAD: Final = 48
@@ -25,10 +25,17 @@ _WORST_LARGE: Final = 4
 """The most by which an estimate is too low: one character beyond U+FFFF makes a string take four bytes for each."""
 
 
+class OpenCall(Protocol):
+    """The two attributes of a server's call that say what its handler holds."""
+
+    cancelled: bool
+    message_size: int
+
+
 class Holding(NamedTuple):
     """The bytes that one call holds: an estimate, and the ``worst`` case."""
 
-    call: ServerStream[Any, Any]
+    stream: CallStream
     buffered: int
     total: int
     worst: int
@@ -45,16 +52,15 @@ class Survey:
         by_connection: ``used`` for each connection.
     """
 
-    def __init__(self, calls: Iterable[ServerStream[Any, Any]]) -> None:
+    def __init__(self, calls: Mapping[CallStream, OpenCall], claims: Mapping[CallStream, Claim]) -> None:
         self.holdings: dict[CallStream, Holding] = {}
         self.used = self.worst = self.decoded = self.guests = 0
         self.by_connection: Counter[object] = Counter()
-        for call in calls:
+        for stream, call in calls.items():
             if not call.cancelled:
-                self._add(call)
+                self._add(stream, call, claims.get(stream))
 
-    def _add(self, call: ServerStream[Any, Any]) -> None:
-        stream, claim = call._stream, call._claim
+    def _add(self, stream: CallStream, call: OpenCall, claim: Claim | None) -> None:
         buffered = total = stream._buffered + len(stream.inbox) * _MESSAGE_OVERHEAD
         if claim is not None:
             total += claim.working
@@ -66,7 +72,7 @@ class Survey:
             worst = total + max(decoded, call.message_size * _WORST_LARGE)
         total += decoded
         worst += _CALL_OVERHEAD
-        self.holdings[stream] = Holding(call, buffered, total, worst)
+        self.holdings[stream] = Holding(stream, buffered, total, worst)
         self.used += total
         self.worst += worst
         self.decoded += decoded
@@ -81,7 +87,7 @@ class Survey:
             worst[connection_of(stream)] += holding.worst
 
         def size(holding: Holding) -> tuple[int, int]:
-            return worst[connection_of(holding.call._stream)], holding.worst
+            return worst[connection_of(holding.stream)], holding.worst
 
         return sorted(self.holdings.values(), key=size, reverse=True)
 

@@ -55,6 +55,10 @@ class Http2Exchange(Exchange):
             self.on_failure()
 
     @property
+    def open_streams(self) -> int:
+        return self._connection.open_streams
+
+    @property
     def complete(self) -> bool:
         return self._stream.ended
 

@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.server.memory.claim import Claim
     from orbit_net._rpc.server.web.exchange import Exchange, Request
     from orbit_net._rpc.transport.stream import CallStart, StreamMeter
 
@@ -156,6 +155,10 @@ class WebStream(ABC):
         return not self.exchange.writable
 
     @property
+    def open_streams(self) -> int:
+        return self.exchange.open_streams
+
+    @property
     def attributes(self) -> TypedAttributeProvider:
         return self.exchange.attributes
 
@@ -170,9 +173,11 @@ class WebStream(ABC):
         if self._waiting:
             raise LocalProtocolError("another task is already receiving from this call")
         # The body is read only by pulling, so not pulling makes a large message wait for memory.
-        if self._kept > SMALL and (claim := self._memory_claim()) and not claim.has_room(self._lacking):
-            await claim.room()
-            return
+        if self._kept > SMALL:
+            claim = self.exchange.site.memory.claim_of(self)
+            if not claim.has_room(self._lacking):
+                await claim.room()
+                return
         self._waiting = True
         try:
             if (size := self.exchange.buffered) and self._must_queue(size):
@@ -209,9 +214,6 @@ class WebStream(ABC):
         self.inbox.clear()
         self._deframer.discard()
         self.exchange.discard()
-
-    def _memory_claim(self) -> Claim | None:
-        return self.exchange.site.memory.claim_of(self)
 
     async def _wait(self) -> None:
         await self.exchange.arrival()

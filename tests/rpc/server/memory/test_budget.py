@@ -9,7 +9,6 @@ import pytest
 
 from orbit_net._rpc.http2.deframer import Deframer, pack_prefix
 from orbit_net._rpc.server.memory import budget
-from orbit_net._rpc.server.memory.survey import Survey
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.server import ServerSettings
@@ -66,7 +65,7 @@ async def crowd(count, *, limit=8 * MIB, request=None, **options):
     server = serving(site.service, settings=ServerSettings(max_request_memory=limit), hang=500)
     async with virtual_time(), server as (site.server, site.connect), anyio.create_task_group() as tasks:
         site.channel = await site.connect(**options)
-        site.used = lambda: Survey(site.server._context.memory.calls.values()).used
+        site.used = lambda: site.server._context.memory.survey().used
         for _ in range(count):
             tasks.start_soon(call, site.channel)
         await anyio.sleep(5)
