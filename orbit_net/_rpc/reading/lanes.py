@@ -3,22 +3,30 @@
 Decoding many at once would finish none sooner, and hold the memory of all. So a *lane* decodes one message at a time.
 Its waiting messages take turns by peer address, and by connection within one address. There is a lane for each class of
 sizes, so that 200 kB of rows do not wait for another client's 4 MB.
+
+A program may receive with a timeout, again and again. Its message would start at the back each time, and never reach
+the front. So such messages have a queue of their own, by age, which gets every other turn.
 """
 
 from __future__ import annotations
 
-from bisect import bisect
+from bisect import bisect, insort
 from collections import deque
+from itertools import count
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 import anyio
 import anyio.lowlevel
+
+from orbit_net._base.lru import BoundedDict
 
 if TYPE_CHECKING:
     from orbit_net._rpc.reading.slices import SlicedDecoding
 
 _SIZES: Final = (262_144, 2_097_152)
 """The bytes from which a message is in the next class. Each lane that is busy adds one slice to a pass of the loop."""
+_REMEMBERED: Final = 1_024
+"""The number of senders whose density is kept: all connections of a default server."""
 
 
 class Sender(NamedTuple):
@@ -33,32 +41,45 @@ class Lane:
     """A lock whose waiters take turns by sender.
 
     Attributes:
-        last: The latest decoding. It may outlive its turn, in code that cannot be interrupted.
+        last: The latest decoding. It outlives its turn if its receive is cancelled.
+        densities: By the hash of a sender, the units of work per byte of its last message.
     """
 
     def __init__(self) -> None:
         self.last: SlicedDecoding | None = None
-        self._is_taken = False
+        self.densities: BoundedDict[int, float] = BoundedDict(_REMEMBERED)
+        self.next_ticket = count().__next__
+        self._is_taken = self._prefers_returning = False
         self._waiting: dict[str, dict[object, deque[anyio.Event]]] = {}
+        self._returning: list[tuple[int, anyio.Event]] = []
 
-    async def acquire(self, sender: Sender) -> None:
-        """Wait for a turn. Does not yield if the lane is free."""
+    async def acquire(self, sender: Sender, ticket: int | None = None) -> None:
+        """Wait for a turn. Does not yield if the lane is free. A message whose wait was cancelled brings a ticket."""
         if not self._is_taken:
             self._is_taken = True
             return
         turn = anyio.Event()
-        self._waiting.setdefault(sender.host, {}).setdefault(sender.connection, deque()).append(turn)
+        if ticket is None:
+            self._waiting.setdefault(sender.host, {}).setdefault(sender.connection, deque()).append(turn)
+        else:
+            insort(self._returning, (ticket, turn))
         try:
             await turn.wait()
         except BaseException:
             if turn.is_set():
                 self.release()
-            else:
+            elif ticket is None:
                 self._remove(sender.host, sender.connection, turn)
+            else:
+                self._returning.remove((ticket, turn))
             raise
 
     def release(self) -> None:
         """End a turn, and give the next one to the first sender, which then moves to the back."""
+        self._prefers_returning = not self._prefers_returning
+        if self._returning and (self._prefers_returning or not self._waiting):
+            self._returning.pop(0)[1].set()
+            return
         if not self._waiting:
             self._is_taken = False
             return

@@ -18,7 +18,7 @@ a class with a hook     the attempt continues to the end, because the program's 
 ======================  ==========================================================================================
 
 A reading keeps its progress when its task is cancelled. Otherwise a program that polls with a short timeout would never
-get a large message.
+get a large message. If the program does not return, the next message of the lane finishes that work first.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._rpc.http2.compression import Inflater
-    from orbit_net._rpc.reading.lanes import Lane, Sender
+    from orbit_net._rpc.reading.lanes import Sender
 
 _MEDIUM: Final = 262_144
 """The bytes up to which a message of ordinary rows often fits the allowance."""
 _ALLOWANCE: Final = 40_000
 """Units for the attempt at a medium message: 10 to 15 ms, or 2,000 rows of a dozen fields."""
 _PROBE: Final = 2_000
-"""Units for the attempt at a larger one. It is cheap only if it has few fields, and a failed attempt is wasted."""
+"""Units for the attempt at a larger one, or if the sender's last message was too dense. A failed attempt is wasted."""
 
 _PENDING: Final = object()
 
@@ -106,7 +106,9 @@ class Reading:
         self._is_metered = is_metered
         self._sliced: SlicedDecoding | None = None
         self._on_drop: OnDrop | None = None
-        self._was_interrupted = False
+        self._size = len(data) if isinstance(data, bytes) else data.expected_size
+        self._lane = lane_for(sender, self._size)
+        self._ticket: int | None = None
         self._units = 0
 
     @property
@@ -136,33 +138,35 @@ class Reading:
             self._sliced.abandon()
 
     async def _finish(self, supervisor: Supervisor) -> Any:
-        size = len(self.data) if self._inflater is None else self._inflater.expected_size
         while True:
-            if not supervisor.has_room(size):
+            if self._sliced is not None and self._sliced.has_started:  # it had its turn before it was cancelled
+                return await self._run_slices(self._sliced, supervisor)
+            if not supervisor.has_room(self._size):
                 await supervisor.room()
                 continue
             if self._inflater is None and self._sliced is None and (message := self._attempt()) is not _PENDING:
                 return message
-            if self._was_interrupted:
-                # A program that polls would lose its place in the lane each time.
-                return await self._work(supervisor, None)
-            self._was_interrupted = True
-            lane = lane_for(self._sender, size)
-            await lane.acquire(self._sender)
             try:
-                # The messages before this one may have taken the room.
-                if supervisor.has_room(size):
-                    return await self._work(supervisor, lane)
-            finally:
-                lane.release()
-            self._was_interrupted = False
+                await self._lane.acquire(self._sender, self._ticket)
+                try:
+                    # The messages before this one may have taken the room.
+                    if supervisor.has_room(self._size):
+                        return await self._use_turn(supervisor)
+                finally:
+                    self._lane.release()
+            except anyio.get_cancelled_exc_class():
+                if self._ticket is None:
+                    self._ticket = self._lane.next_ticket()
+                raise
 
     def _attempt(self) -> Any:
         """Return the message if it is cheap or must be decoded on the loop. Otherwise prepare its slices."""
         if not self._is_metered:
             return self._decode(self.data)
+        size = len(self.data)
+        may_fit = size <= _MEDIUM and size * self._lane.densities.get(hash(self._sender), 0.0) <= _ALLOWANCE
         try:
-            return self._in_one_step(Attempt(_ALLOWANCE if len(self.data) <= _MEDIUM else _PROBE))
+            return self._in_one_step(Attempt(_ALLOWANCE if may_fit else _PROBE))
         except Stopped:
             self._sliced = SlicedDecoding(self._decode, self.data)
             self._on_drop = OnDrop(self._sliced.abandon)
@@ -170,10 +174,14 @@ class Reading:
 
     def _in_one_step(self, attempt: Attempt) -> Any:
         message = attempt.run(self._decode, self.data)
-        self._units = attempt.units
+        self._note_total(attempt.units)
         return message
 
-    async def _work(self, supervisor: Supervisor, lane: Lane | None) -> Any:
+    def _note_total(self, units: int) -> None:
+        self._units = units
+        self._lane.densities[hash(self._sender)] = units / max(1, len(self.data))
+
+    async def _use_turn(self, supervisor: Supervisor) -> Any:
         supervisor.check()
         if (inflater := self._inflater) is not None:
             while not inflater.advance():
@@ -183,18 +191,18 @@ class Reading:
                 self._on_inflated(len(self.data))
             if (message := self._attempt()) is not _PENDING:
                 return message
-        sliced = self._sliced
-        assert sliced is not None
-        if lane is not None:
-            # Otherwise a client could start one thread after another, by cancelling its calls.
-            while lane.last is not None and lane.last.is_running:
-                lane.last.wait()
-                await self._pause(supervisor, self.memory)
-            lane.last = sliced
+        assert self._sliced is not None
+        # A lane has one thread at a time. If the last receive was cancelled, finish its decoding or await its end.
+        while self._lane.last is not None and not self._lane.last.advance():
+            await self._pause(supervisor, self.memory)
+        self._lane.last = self._sliced
+        return await self._run_slices(self._sliced, supervisor)
+
+    async def _run_slices(self, sliced: SlicedDecoding, supervisor: Supervisor) -> Any:
         while not sliced.advance():
             self._units = sliced.units
             await self._pause(supervisor, self.memory)
-        self._units = sliced.units
+        self._note_total(sliced.units)
         if self._on_drop is not None:
             self._on_drop.disarm()
         return self._in_one_step(Attempt()) if sliced.needs_loop else sliced.take()

@@ -24,6 +24,7 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.observe.topics import stopwatch
+from orbit_net._base.process_memory import free_address_space
 from orbit_net._rpc.codec.meter import current_meter
 
 if TYPE_CHECKING:
@@ -37,6 +38,30 @@ _ATTEMPT_SECONDS: Final = 0.025
 """The same for an attempt. Ordinary data uses up its allowance first."""
 _PATIENCE: Final = 0.02
 """Seconds for which the event loop waits for one slice."""
+_SPARE_ADDRESS_SPACE: Final = 300 * 2**20
+"""The address space that must be free for one more thread, whose stack and glibc arena take a quarter of that."""
+
+
+class _Threads:
+    """Counts the decoders' threads. One that ends leaves its address space to the next, so only a peak costs any."""
+
+    def __init__(self) -> None:
+        self._running: set[object] = set()
+        self._peak = 0
+
+    def enter(self, decoding: object) -> bool:
+        """Count a thread that is about to start. Return False if the process cannot afford it."""
+        if len(self._running) >= self._peak and free_address_space() < _SPARE_ADDRESS_SPACE:
+            return False
+        self._running.add(decoding)
+        self._peak = max(self._peak, len(self._running))
+        return True
+
+    def leave(self, decoding: object) -> None:
+        self._running.discard(decoding)
+
+
+_threads: Final = _Threads()
 
 
 class Stopped(BaseException):
@@ -75,13 +100,12 @@ class SlicedDecoding:
 
     Attributes:
         units: The work so far.
-        is_running: Whether the thread is neither suspended nor finished.
-        needs_loop: The decoder has stopped before it ran any code of the program, or there are no threads.
+        needs_loop: The decoder has stopped before it ran any code of the program, or no thread can start.
     """
 
     def __init__(self, decode: Callable[[bytes], Any], data: bytes) -> None:
         self.units = 0
-        self.is_running = self.needs_loop = False
+        self._is_running = self.needs_loop = False
         self._job: tuple[Callable[[bytes], Any], bytes] | None = (decode, data)
         self._is_finished = self._is_abandoned = False
         self._pause_at = SLICE
@@ -96,30 +120,33 @@ class SlicedDecoding:
 
     def advance(self) -> bool:
         """Let the decoder do one slice, and return whether it has finished. Blocks for that long."""
-        if not (self.is_running or self._is_finished):
-            self.is_running = True
+        if not (self._is_running or self._is_finished):
+            self._is_running = True
             self._until = stopwatch.now() + _SLICE_SECONDS
             if self._job is None:
                 self._to_thread.put(None)
             else:
                 self._start(*self._job)
-        self.wait()
+        with suppress(Empty):
+            while self._is_running and not self._is_finished:
+                self._to_loop.get(timeout=_PATIENCE)
         return self._is_finished
 
     def _start(self, decode: Callable[[bytes], Any], data: bytes) -> None:
         self._job = None
-        context = copy_context()
-        try:
-            Thread(target=context.run, args=(self._run, decode, data), name="orbit_net.decoder", daemon=True).start()
-        except RuntimeError:  # in a browser, at a limit on threads, or while the interpreter exits
-            self.needs_loop = self._is_finished = True
-            self.is_running = False
+        if _threads.enter(self):
+            arguments = self._run, decode, data
+            with suppress(RuntimeError):  # in a browser, at a limit on threads, or while the interpreter exits
+                Thread(target=copy_context().run, args=arguments, name="orbit_net.decoder", daemon=True).start()
+                return
+        _threads.leave(self)
+        self.needs_loop = self._is_finished = True
+        self._is_running = False
 
-    def wait(self) -> None:
-        """Block until the thread has stopped running, but only for a moment."""
-        with suppress(Empty):
-            while self.is_running:
-                self._to_loop.get(timeout=_PATIENCE)
+    @property
+    def has_started(self) -> bool:
+        """Whether :meth:`advance` was called."""
+        return self._job is None
 
     def take(self) -> Any:
         """Return the message of a finished decoder, or raise its exception."""
@@ -148,11 +175,12 @@ class SlicedDecoding:
             self._error = error
         if self._is_abandoned:
             self._message = self._error = None
+        _threads.leave(self)
         self._is_finished = True
         self._hand_back()
 
     def _hand_back(self) -> None:
-        self.is_running = False
+        self._is_running = False
         self._to_loop.put(None)
 
     def add(self, units: int) -> None:

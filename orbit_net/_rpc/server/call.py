@@ -379,13 +379,15 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         """Return the message of ``reading``, within the server's budget of memory."""
         claim = self._context.memory.claim_of(self._stream)
         claim.is_reading = True
+        message = None
         try:
-            return await reading.finish(claim)
+            message = await reading.finish(claim)
         finally:
             claim.is_reading = False
             if reading.has_ended and not claim.is_closed:
                 self.message_size = len(reading.data)
-                self._context.memory.settle(claim, reading.memory)
+                self._context.memory.settle(claim, message, reading.memory)
+        return message
 
     def _wrong_count(self) -> GRPCError:
         text = f"{self.method} takes one message, and the request had {len(self._stream.inbox)}"

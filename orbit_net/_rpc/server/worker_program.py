@@ -13,7 +13,7 @@ import anyio
 
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.fork import close_in_child, reset_signal_in_child
-from orbit_net._rpc.server.memory.process import worker_count
+from orbit_net._rpc.server.memory.budget import worker_count
 from orbit_net._rpc.server.signals import SignalWatch
 
 if TYPE_CHECKING:

@@ -118,6 +118,75 @@ async def test_reading_that_is_cancelled_at_every_pause_still_finishes():
     assert 5 < polls < 100
 
 
+async def test_many_polling_receivers_share_one_thread_and_all_finish():
+    data, most = bytes(rows(12_000)), 0
+
+    async def poll():
+        nonlocal most
+        reading = reading_of(data)
+        while not reading.has_ended:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(cancel_soon, tasks.cancel_scope)
+                assert await reading.finish() == rows(12_000)
+            most = max(most, len(slices._threads._running))
+
+    async def cancel_soon(scope):
+        await turns(2)
+        scope.cancel()
+
+    async with anyio.create_task_group() as tasks:
+        for _ in range(6):
+            tasks.start_soon(poll)
+    assert most == 1
+
+
+async def test_receiver_that_does_not_return_holds_up_no_other():
+    first = reading_of(bytes(rows(20_000)))
+    with anyio.move_on_after(0):
+        await first.finish()
+    assert await reading_of(bytes(rows(21_000))).finish() == rows(21_000)
+    assert await finish_counting_passes(first) == (rows(20_000), 0)
+
+
+async def test_returning_receiver_gets_every_other_turn():
+    lane, order = Lane(), []
+
+    async def take(ticket):
+        await lane.acquire(SENDER, ticket)
+        order.append(ticket)
+        lane.release()
+
+    await lane.acquire(SENDER)
+    async with anyio.create_task_group() as tasks:
+        for ticket in [None, None, None, 8, 7]:
+            tasks.start_soon(take, ticket)
+            await anyio.wait_all_tasks_blocked()
+        lane.release()
+    assert order == [7, None, 8, None, None]
+
+
+async def test_attempt_is_not_wasted_again_on_a_sender_of_dense_messages():
+    attempted = []
+
+    def dense(data):
+        for _ in range(len(data) // 2_000):
+            report(1_000)
+            attempted[-1] += threading.current_thread().name != "orbit_net.decoder"
+
+    for size in (200_000, 200_000, 60_000):
+        attempted.append(0)
+        await Reading(bytes(size), dense, SENDER).finish()
+    assert attempted == [40, 2, 30]
+
+
+async def test_no_thread_starts_if_the_address_space_is_nearly_used(monkeypatch):
+    monkeypatch.setattr(slices, "_threads", slices._Threads())
+    for free, yields in [(2**27, False), (2**29, True), (2**27, True)]:  # the last reuses the space of the second
+        monkeypatch.setattr(slices, "free_address_space", lambda free=free: free)
+        message, passes = await finish_counting_passes(reading_of(bytes(rows(12_000))))
+        assert (message, passes > 0) == (rows(12_000), yields)
+
+
 async def test_slice_of_slow_work_ends_by_the_clock(monkeypatch):
     clock = [0.0]
     monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: clock[0])

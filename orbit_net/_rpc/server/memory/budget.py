@@ -21,7 +21,8 @@ the order of what its connection holds, least first:
 1. It fits, because memory was freed.
 2. Its connection holds little, and the *reserve* is not used up. So one greedy client does not delay the others.
 3. Nothing else moves. If half-received messages fill the budget, only finishing one frees any. So one is admitted at a
-   time, unless handlers hold the memory: those free it by themselves.
+   time, unless handlers hold the memory: those free it by themselves. Idle streams may never do so, so the default
+   budget keeps admitting one at a time until the process is nearly full.
 
 **Danger.** Waiting alone is not enough. Credit that was granted cannot be withdrawn, and 25,600 streams start with
 256 KiB each. Small messages never wait, but expand. One message may be larger than everything that is left. In all
@@ -35,13 +36,14 @@ from __future__ import annotations
 
 import logging
 import sys
+from contextvars import ContextVar
 from math import inf
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.process_memory import ProcessMemory
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.server.memory.claim import Claim
-from orbit_net._rpc.server.memory.process import ProcessMemory, worker_count
 from orbit_net._rpc.server.memory.survey import Survey, connection_of, is_starved
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.status import Status
@@ -54,10 +56,15 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.server")
 
+worker_count: Final[ContextVar[int]] = ContextVar("orbit_net_workers", default=1)
+"""The number of servers among which ``serve_workers`` divides the default budget."""
+
 _DEFAULT_SHARE: Final = 0.25
 """The default budget, as a share of the process's limit. Estimates miss allocator slack, tasks and responses."""
 _CROWDED: Final = 0.5
 """The share of the process's limit in use from which the default applies. A handler may have dropped a request."""
+_NEARLY_FULL: Final = 0.8
+"""The share in use below which the default budget only slows messages down, and stops none."""
 _DANGER: Final = 0.9
 """The share in use from which calls are ended. The rest covers what arrives before they have freed their memory."""
 _RESERVE: Final = 0.5
@@ -171,10 +178,11 @@ class RequestMemory:
         self._promise(claim, size)
         return size
 
-    def settle(self, claim: Claim, decoded: int) -> None:
-        """Note that a handler has got a message of about ``decoded`` bytes, in place of its previous one."""
+    def settle(self, claim: Claim, message: object, decoded: int) -> None:
+        """Note that a handler has got a ``message`` of about ``decoded`` bytes, in place of its previous one."""
         grown = decoded - claim.working
-        claim.decoded, claim.working, claim.admitted_at = decoded, 0, None
+        claim.hand_over(message, decoded)
+        claim.admitted_at = None
         self._promise(claim, 0)
         self._admitted.pop(claim, None)
         self._waiting.pop(claim, None)
@@ -186,7 +194,7 @@ class RequestMemory:
         """Free the account of a call that has ended."""
         claim = self.claims.pop(stream)
         claim.is_closed = True
-        self.settle(claim, 0)
+        self.settle(claim, None, 0)
         claim.wake()
 
     def _promise(self, claim: Claim, size: int) -> None:
@@ -260,7 +268,7 @@ class RequestMemory:
         if now >= self._ticked_at + _TICK:
             self._ticked_at = now
             self._reset_stalled(survey, -room)
-        self._admit(survey, room, now)
+        self._admit(survey, room, now, can_afford=self._is_default and share is not None and share < _NEARLY_FULL)
         if self._is_crowded or self._waiting:
             self._survey_by(self._ticked_at + _TICK)
         else:
@@ -307,8 +315,8 @@ class RequestMemory:
             excess -= holding.total
             _end(holding.stream, _STALLED)
 
-    def _admit(self, survey: Survey, room: int, now: float) -> None:
-        """Apply the three rules to the waiting messages."""
+    def _admit(self, survey: Survey, room: int, now: float, *, can_afford: bool) -> None:
+        """Apply the three rules to the waiting messages. ``can_afford`` means that the process has room to spare."""
         held = survey.by_connection
         room -= sum(claim.wanted for claim in self._admitted)
         is_moving = any(claim.is_reading or now < (claim.admitted_at or 0.0) + _TICK for claim in self._admitted)
@@ -323,15 +331,15 @@ class RequestMemory:
             connection = connection_of(claim.stream)
             holds_little = held[connection] - holding.total <= self.limit * _LITTLE
             # The handler drops its previous message when it gets this one.
-            replaces = claim.decoded >= claim.wanted
-            handlers_hold_little = survey.decoded - claim.decoded <= self.limit * _RESERVE
+            replaces = holding.decoded >= claim.wanted
+            handlers_hold_little = survey.decoded - holding.decoded <= self.limit * _RESERVE
             other_guests = survey.guests - (holding.total if claim.is_guest else 0)
             if claim.wanted <= room:
                 claim.is_guest = False
             elif holds_little and other_guests < self.limit * _RESERVE:
                 claim.is_guest = True
                 survey.guests += claim.wanted
-            elif is_moving or not (replaces or handlers_hold_little):
+            elif is_moving or not (can_afford or replaces or handlers_hold_little):
                 continue
             room -= claim.wanted
             held[connection] += claim.wanted

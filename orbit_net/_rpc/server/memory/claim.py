@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+from weakref import ref
 
 from grpclib.exceptions import GRPCError
 
@@ -42,6 +43,7 @@ class Claim(Supervisor):
         self._has_room = has_room
         self._note = note
         self._changed = Signal()
+        self._message: ref[object] | None = None
 
     def check(self) -> None:
         if self.is_closed:
@@ -58,6 +60,21 @@ class Claim(Supervisor):
         grown, self.working = size - self.working, size
         self._note(grown)
 
+    def hand_over(self, message: object, size: int) -> None:
+        """Note that the handler has got ``message``, which takes about ``size`` bytes."""
+        self.decoded, self.working = size, 0
+        try:
+            self._message = ref(message)
+        except TypeError:  # such as bytes
+            self._message = None
+
+    @property
+    def is_message_held(self) -> bool:
+        """Whether the handler still has its last large message. If that cannot be seen, it does until it receives."""
+        if self._message is not None:
+            return self._message() is not None
+        return not (self.is_reading or is_receiving(self.stream))
+
     def wake(self) -> None:
         """Wake the task that waits in :meth:`room`."""
         self._changed.set()
@@ -71,3 +88,8 @@ class Claim(Supervisor):
             state = wire.streams.get(stream.id)
             if state is not None and state.wanted and wire.expect_message(stream.id):
                 stream.connection.wake_writer()
+
+
+def is_receiving(stream: Any) -> bool:
+    """Return whether a task waits for input of a stream."""
+    return stream._waiter is not None if isinstance(stream, Stream) else bool(stream._waiting)  # noqa: SLF001

@@ -37,6 +37,7 @@ class Holding(NamedTuple):
 
     stream: CallStream
     buffered: int
+    decoded: int
     total: int
     worst: int
 
@@ -68,11 +69,12 @@ class Survey:
             decoded = call.message_size
             worst = total + decoded * _WORST_SMALL
         else:
-            decoded = claim.decoded
-            worst = total + max(decoded, call.message_size * _WORST_LARGE)
+            decoded = claim.decoded if claim.is_message_held else 0
+            # The handler may have kept a part of it.
+            worst = total + max(claim.decoded, call.message_size * _WORST_LARGE)
         total += decoded
         worst += _CALL_OVERHEAD
-        self.holdings[stream] = Holding(stream, buffered, total, worst)
+        self.holdings[stream] = Holding(stream, buffered, decoded, total, worst)
         self.used += total
         self.worst += worst
         self.decoded += decoded

@@ -120,8 +120,33 @@ async def test_default_budget_acts_only_when_the_process_fills_up(process):
         assert site.service.held == 30
     process.share = 0.6
     async with crowd(30, limit=None, settings=GZIP) as site:
+        assert site.service.held == 30
+    process.share = 0.85
+    async with crowd(30, limit=None, settings=GZIP) as site:
         assert site.service.held <= 14
     assert site.statuses == [Status.OK] * 30
+
+
+@pytest.mark.cpython
+@pytest.mark.parametrize("is_raw", [False, True])
+async def test_idle_streams_that_have_dropped_their_messages_delay_nothing(is_raw):
+    class Forgetful(Batches):
+        async def chat(self, stream):
+            if is_raw:
+                stream._use_bytes()
+            while await stream.recv_message() is not None:
+                await stream.send_message(b"" if is_raw else rows(0))
+
+    server = serving(Forgetful(), settings=ServerSettings(max_request_memory=4 * MIB))
+    async with virtual_time(), server as (_, connect):
+        channel, began = await connect(), anyio.current_time()
+        calls = [chat(channel) for _ in range(12)]
+        for call in calls:
+            await call.send_message(blob(MIB))
+            assert await call.recv_message() == rows(0)
+        assert anyio.current_time() < began + 0.1
+        for call in calls:
+            call.close()
 
 
 async def test_default_budget_applies_by_its_estimate_where_the_process_cannot_be_measured(process):

@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from orbit_net._rpc.server.memory.process import ProcessMemory, worker_count
+from orbit_net._base.process_memory import ProcessMemory
+from orbit_net._rpc.server.memory.budget import worker_count
 from orbit_net.errors import ConfigurationError
 from orbit_net.server import Server, ServerSettings
 

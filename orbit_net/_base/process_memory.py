@@ -5,16 +5,13 @@ from __future__ import annotations
 import mmap
 import os
 from contextlib import suppress
-from contextvars import ContextVar
 from functools import partial
+from math import inf
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-
-worker_count: Final[ContextVar[int]] = ContextVar("orbit_net_workers", default=1)
-"""The number of servers among which ``serve_workers`` divides the memory."""
 
 
 class Limit(NamedTuple):
@@ -60,6 +57,13 @@ class ProcessMemory:
             with suppress(*_UNKNOWN):
                 shares.append(limit.used() / limit.size)
         return max(shares, default=None)
+
+
+def free_address_space(root: Path = Path("/")) -> float:
+    """Return the bytes that the process may still map under its rlimits; infinite if it has none, or is not known."""
+    with suppress(*_UNKNOWN):
+        return min((limit.size - limit.used() for limit in _rlimits(root)), default=inf)
+    return inf
 
 
 def _table(path: Path) -> dict[str, int]:
