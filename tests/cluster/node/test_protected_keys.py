@@ -116,6 +116,18 @@ def harmful_calls(channel, registration):
     yield partial(renew, channel, lease)
 
 
+async def test_protection_limits_the_cost_of_a_clients_transaction():
+    scan = pb.RequestOp(request_range=pb.RangeRequest(key=b"a", range_end=b"b"))
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"z"))
+    nested = pb.RequestOp(request_txn=pb.TxnRequest(success=[scan] * 60))
+    with anyio.fail_after(HANG):
+        async with OrbitNode(lone_node(protected=True)) as node, Channel(node.address) as channel:
+            await node.wait_ready()
+            assert (await KvStub(channel).txn(pb.TxnRequest(success=[scan] * 127 + [put]))).succeeded
+            with pytest.raises(RpcError, match=r"RESOURCE_EXHAUSTED.*visit more than 500000 keys"):
+                await KvStub(channel).txn(pb.TxnRequest(success=[nested] * 60 + [put]))
+
+
 async def use_own_keys(channel, chosen_id):
     kv, leases = KvStub(channel), LeaseStub(channel)
     for wanted in (0, chosen_id):

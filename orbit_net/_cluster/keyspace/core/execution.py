@@ -104,7 +104,7 @@ class Execution:
 
     def txn(self, request: TxnRequest) -> Steps[TxnResponse]:
         """Evaluate the comparisons and run the success or failure operations. Raises :class:`GRPCError`."""
-        branch = self._choose(request)
+        branch = yield from self._choose(request)
         # As in etcd, validate everything before changing anything, and writes before reads.
         for operation in branch.operations():
             if operation.request_put is not None:
@@ -145,14 +145,19 @@ class Execution:
 
     # --- transactions ----------------------------------------------------------------------------
 
-    def _choose(self, request: TxnRequest) -> _Branch:
+    def _choose(self, request: TxnRequest) -> Steps[_Branch]:
         """Select the operations to run, including those of nested transactions."""
-        succeeded = all(holds(self._versions, compare) for compare in request.compare)
-        operations = request.success if succeeded else request.failure
-        return _Branch(
-            succeeded,
-            [(one, None if one.request_txn is None else self._choose(one.request_txn)) for one in operations],
-        )
+        branch = _Branch(succeeded=True, chosen=[])
+        for compare in request.compare:
+            if compare.range_end:
+                yield self._versions.count(*bounds(compare.key, compare.range_end))
+            if not holds(self._versions, compare):
+                branch.succeeded = False
+                break
+        for operation in request.success if branch.succeeded else request.failure:
+            inner = None if operation.request_txn is None else (yield from self._choose(operation.request_txn))
+            branch.chosen.append((operation, inner))
+        return branch
 
     def _do_all(self, branch: _Branch) -> Steps[TxnResponse]:
         answers = []
@@ -168,7 +173,10 @@ class Execution:
         if operation.request_delete_range is not None:
             return ResponseOp(response_delete_range=(yield from self.delete_range(operation.request_delete_range)))
         assert operation.request_range is not None
-        return ResponseOp(response_range=read_range(self._versions, operation.request_range))
+        answer = read_range(self._versions, operation.request_range)
+        if operation.request_range.range_end:
+            yield answer.count
+        return ResponseOp(response_range=answer)
 
 
 @dataclass(slots=True)

@@ -84,6 +84,10 @@ class MvccStore:
             return self._live.count(start, end)
         return sum(1 for _ in self._range_at(start, end, revision))
 
+    def count_with_deleted(self, start: bytes, end: bytes | None) -> int:
+        """Return how many keys of a range a read at an earlier revision has to visit."""
+        return self._live.count(start, end) + self._dead.count(start, end)
+
     def range(
         self, start: bytes, end: bytes | None, revision: int | None = None, limit: int | None = None
     ) -> list[KeyValue]:

@@ -50,7 +50,7 @@ def read_range(versions: MvccStore, request: RangeRequest) -> RangeResponse:
     else:
         start, end = bounds(request.key, request.range_end)
         answer.count = versions.count(start, end, revision)
-        pairs = [] if request.count_only else versions.range(start, end, revision, _limit(request))
+        pairs = [] if request.count_only else versions.range(start, end, revision, keys_to_read(request))
     if request.count_only:
         return answer
     pairs = _chosen(request, pairs)
@@ -60,7 +60,7 @@ def read_range(versions: MvccStore, request: RangeRequest) -> RangeResponse:
     return answer
 
 
-def _limit(request: RangeRequest) -> int | None:
+def keys_to_read(request: RangeRequest) -> int | None:
     """Return how many keys to read, or None for all. One extra key shows whether there are more."""
     chosen = request.min_mod_revision or request.max_mod_revision
     chosen = chosen or request.min_create_revision or request.max_create_revision

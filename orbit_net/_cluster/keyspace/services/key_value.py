@@ -9,6 +9,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._cluster.keyspace.core.errors import NO_SPACE
 from orbit_net._cluster.keyspace.core.key_range import bounds
 from orbit_net._cluster.keyspace.core.request_checks import check_key, check_put, check_txn, operations_of
+from orbit_net._cluster.keyspace.core.request_cost import OF_ANYONE, OF_CLIENTS, CostLimits, check_cost, check_parts
 from orbit_net._cluster.keyspace.services.guard import Guarded
 from orbit_net.proto.etcdserverpb.services import KvBase, KvStub
 from orbit_net.status import Status
@@ -56,6 +57,7 @@ class KeyValueService(Guarded, KvBase):
         check_key(request)
         self._guard.check(request.key, request.range_end)
         self._check_size(request)
+        check_cost(self._keyspace.versions, request, self._cost_limits())
         if request.serializable:
             await self._route.wait_consistent()
             return self._members.sign(self._keyspace.range(request))
@@ -82,8 +84,11 @@ class KeyValueService(Guarded, KvBase):
 
     async def txn(self, request: TxnRequest) -> TxnResponse:
         """Run an atomic compare-and-execute transaction."""
+        limits = self._cost_limits()
+        check_parts(request, limits)
         check_txn(request)
         self._guard.check_txn(request)
+        check_cost(self._keyspace.versions, request, limits)
         operations = list(operations_of(request))
         if all(operation.request_range is not None for operation in operations):
             # A transaction with only comparisons has no ``serializable`` flag, so it is linearizable.
@@ -117,6 +122,11 @@ class KeyValueService(Guarded, KvBase):
             if count > _MAX_KEYS:
                 text = f"etcdserver: {count} keys are too many for one response; set a limit of at most {_MAX_KEYS}"
                 raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
+
+    def _cost_limits(self) -> CostLimits:
+        protection = self._guard.protection
+        is_limited = protection is not None and not protection.comes_from_member()
+        return OF_CLIENTS if is_limited else OF_ANYONE
 
     def _check_put(self, request: PutRequest) -> None:
         if self._guard.protection is not None:

@@ -71,7 +71,7 @@ class Protection:
         self._check_keys(request.key, request.range_end)
 
     def _check_keys(self, key: bytes, range_end: bytes) -> None:
-        if overlaps(self._prefix, key, range_end) and not self._comes_from_member():
+        if overlaps(self._prefix, key, range_end) and not self.comes_from_member():
             raise self._denied(
                 f"only the cluster's nodes may write the keys under {self._prefix.decode()}",
                 "use other keys, or authenticate as a node",
@@ -79,7 +79,7 @@ class Protection:
 
     def check_lease(self, lease: int) -> None:
         """Check a request that grants, renews or revokes a lease, or attaches a key to it. 0 stands for no lease."""
-        if lease and not self._comes_from_member() and self._belongs_to_nodes(lease):
+        if lease and not self.comes_from_member() and self._belongs_to_nodes(lease):
             raise self._denied(
                 f"the lease {lease:x} is reserved for the cluster's nodes", "grant a lease without choosing its ID"
             )
@@ -93,18 +93,19 @@ class Protection:
 
     def reserved_lease(self, random: Random) -> int | None:
         """Return the ID for a member's new lease, or None if the caller is a client."""
-        return _FIRST_RESERVED + random.getrandbits(_LEASE_BITS) if self._comes_from_member() else None
+        return _FIRST_RESERVED + random.getrandbits(_LEASE_BITS) if self.comes_from_member() else None
 
     def is_over_client_quota(self, max_size: int) -> bool:
         """Return whether the caller is a client, and the rest of the quota ``max_size`` is kept for the nodes."""
-        return self._keyspace.versions.size > _CLIENT_SHARE * max_size and not self._comes_from_member()
+        return self._keyspace.versions.size > _CLIENT_SHARE * max_size and not self.comes_from_member()
 
     def check_operator(self, action: str) -> None:
         """Check a request that changes no key, but stops the nodes' own requests if it is repeated."""
         if not self._is_operator(current_call().peer):
             raise self._denied(f"only operators may {action}", "use a node's certificate, or call 127.0.0.1 on a node")
 
-    def _comes_from_member(self) -> bool:
+    def comes_from_member(self) -> bool:
+        """Return whether the caller is authenticated as a node of the cluster."""
         return self._is_member(current_call().peer)
 
     def _denied(self, rule: str, remedy: str) -> GRPCError:
