@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_net._rpc.codec import runtime
 from orbit_net._rpc.codec.decoder import write_decoder
 from orbit_net._rpc.codec.encoder import write_encoder
+from orbit_net._rpc.codec.expansion import note_class
 from orbit_net._rpc.codec.fields import fields_of
 from orbit_net._rpc.codec.source import Source
 
@@ -66,6 +67,7 @@ def _make_encoder(cls: type[Message], _: None) -> Encode:
 
 def _make_decoder(cls: type[Message], options: tuple[bool, bool]) -> Decode:
     fields, (counted, group) = fields_of(cls), options
+    note_class(fields)
     decode = compile_function(cls, _decoder_source(cls, fields, counted=counted, group=group), "decode")
     for field in fields:
         if field.kind.type == "message":

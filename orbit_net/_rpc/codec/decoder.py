@@ -12,6 +12,7 @@ from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._rpc.codec.expansion import blocks_of
 from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, fields_of, is_compilable
 from orbit_net._rpc.codec.oneofs import assignment, has_own_setter
 from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, UNNAMED_BLOCKS, ZERO, Members, write
@@ -116,13 +117,6 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
             with source.block(f"if {missing}:"):
                 source.line("state.append(None)")
         source.line("return message, position" if group else "return message")
-
-
-def blocks_of(fields: list[Field]) -> int:
-    """Estimate the memory of an empty message, in blocks of 64 bytes."""
-    # From 30 attributes on, CPython gives each instance a dictionary with its own keys.
-    size = 80 + len(fields) * (8 if len(fields) < 29 else 36)
-    return max(2, size // 64 + sum(bool(field.repeated or field.key) for field in fields))
 
 
 def is_plain(cls: Any) -> bool:

@@ -18,7 +18,8 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import compile_function, encoder_of, variant_of
-from orbit_net._rpc.codec.decoder import blocks_of, default_of, has_hooks, is_plain
+from orbit_net._rpc.codec.decoder import default_of, has_hooks, is_plain
+from orbit_net._rpc.codec.expansion import blocks_of, note_class
 from orbit_net._rpc.codec.failures import JsonSyntaxError, ParseError, UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
 from orbit_net._rpc.codec.foreign import foreign_name
@@ -198,6 +199,7 @@ def _read_time(name: str, value: Any, options: _Options) -> tuple[int, int]:
 
 def _compile(cls: Any, options: _Options) -> Read:
     source, fields = Source(), fields_of(cls)
+    note_class(fields)
     source.constants.update(
         Invalid=Invalid,
         Message=cls,

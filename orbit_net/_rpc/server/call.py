@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -19,6 +19,7 @@ from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
 from orbit_net._rpc.codec.codec import decode_failure
+from orbit_net._rpc.codec.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL, reports_work
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.compression import Inflater, decompress_if_small
@@ -59,6 +60,9 @@ if TYPE_CHECKING:
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
+
+_MUCH_MEMORY: Final = 262_144
+"""The bytes that a small message may take without the budget being told. A typical call never reaches it."""
 
 
 def current_call() -> ServerStream[Any, Any]:
@@ -338,6 +342,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
             raise self._unreadable(*decode_failure("the request message", error)) from error
+        if size * widest.expansion > _MUCH_MEMORY:
+            self._context.memory.note_small(size)
         return await self._pass_hooks(message, data) if self._hooks.sees_messages else message
 
     async def _receive_unfinished(self, request: bytes | Reading) -> Request:

@@ -42,6 +42,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.process_memory import ProcessMemory
+from orbit_net._rpc.codec.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.server.memory.claim import Claim
 from orbit_net._rpc.server.memory.survey import Survey, connection_of, is_starved
@@ -138,6 +139,10 @@ class RequestMemory:
             self._until_look -= size
             if self._until_look < 0:
                 self._look()
+
+    def note_small(self, size: int) -> None:
+        """Note that a small message of ``size`` bytes was decoded, which may have expanded a lot. May end calls."""
+        self.note(size * widest.expansion // _EXPANSION)
 
     def claim_of(self, stream: CallStream) -> Claim:
         """Return the account of a stream's call. It is closed if that call has ended."""

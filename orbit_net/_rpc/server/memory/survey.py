@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from orbit_net._rpc.codec.expansion import expansion_of
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.transport.stream import Stream
 
@@ -19,17 +21,16 @@ _MESSAGE_OVERHEAD: Final = 48
 """Bytes of the object that holds a buffered message. Tiny messages take ten times their flow-control credit."""
 _CALL_OVERHEAD: Final = 16_384
 """Bytes of an open call's task and objects. Only the worst case has them, since no waiting would free any."""
-_WORST_SMALL: Final = 64
-"""The most by which a small message expands. Its decoder counts nothing, so it is otherwise taken at its size."""
 _WORST_LARGE: Final = 4
 """The most by which an estimate is too low: one character beyond U+FFFF makes a string take four bytes for each."""
 
 
 class OpenCall(Protocol):
-    """The two attributes of a server's call that say what its handler holds."""
+    """The attributes of a server's call that say what its handler holds."""
 
     cancelled: bool
     message_size: int
+    _request_type: Any
 
 
 class Holding(NamedTuple):
@@ -55,6 +56,7 @@ class Survey:
 
     def __init__(self, calls: Mapping[CallStream, OpenCall], claims: Mapping[CallStream, Claim]) -> None:
         self.holdings: dict[CallStream, Holding] = {}
+        self._expansion_of = cache(expansion_of)
         self.used = self.worst = self.decoded = self.guests = 0
         self.by_connection: Counter[object] = Counter()
         for stream, call in calls.items():
@@ -66,8 +68,8 @@ class Survey:
         if claim is not None:
             total += claim.working
         if claim is None or call.message_size <= SMALL:
-            decoded = call.message_size
-            worst = total + decoded * _WORST_SMALL
+            decoded = call.message_size  # its decoder has counted nothing
+            worst = total + decoded * self._expansion_of(call._request_type)
         else:
             decoded = claim.decoded if claim.is_message_held else 0
             # The handler may have kept a part of it.

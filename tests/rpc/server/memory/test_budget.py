@@ -2,9 +2,11 @@
 
 import random
 from contextlib import asynccontextmanager
+from dataclasses import make_dataclass
 from types import SimpleNamespace
 
 import anyio
+import betterproto2
 import pytest
 
 from orbit_net._rpc.http2.deframer import Deframer, pack_prefix
@@ -14,7 +16,7 @@ from orbit_net.errors import RpcError
 from orbit_net.server import ServerSettings
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
-from support.batches import Batches, blob, chat, echo, rows, serving
+from support.batches import Batches, Lenient, blob, chat, echo, rows, serving
 from support.rawpeer import raw_client, request_headers
 from support.seeding import SEED
 
@@ -172,6 +174,30 @@ async def test_small_requests_that_expand_are_ended_in_danger(process):
     process.share = 0.95
     async with crowd(40, limit=None, request=rows(1_400), settings=GZIP) as site:
         assert site.statuses.count(Status.RESOURCE_EXHAUSTED) >= 30
+
+
+async def test_small_requests_of_a_wide_class_are_ended_in_danger(process):
+    process.share, process.size = 0.95, 2**28
+    fields = [(f"f{n}", int, betterproto2.field(n, betterproto2.TYPE_INT32)) for n in range(1, 201)]
+    row = make_dataclass("Wide", fields, bases=(betterproto2.Message,), eq=False)
+    listed = ("rows", list[row], betterproto2.field(1, betterproto2.TYPE_MESSAGE, repeated=True))
+    table = make_dataclass("Table", [listed], bases=(betterproto2.Message,), eq=False)
+    ended = []
+
+    async def call(channel):
+        with pytest.raises(RpcError, match="out of memory"):
+            await echo(channel, b"\x0a\x00" * 500, table)  # 1 kB that takes 3.6 MB
+        ended.append(1)
+
+    server = serving(Batches(lambda _: anyio.sleep_forever(), table))
+    async with virtual_time(), server as (_, connect), anyio.create_task_group() as tasks:
+        channel = await connect(codec=Lenient())
+        for _ in range(30):
+            tasks.start_soon(call, channel)
+            process.share += 0.02 / 3
+            await anyio.sleep(0.1)
+        tasks.cancel_scope.cancel()
+    assert 5 <= len(ended) < 30
 
 
 async def test_full_process_ends_no_calls_while_requests_are_not_the_cause(process):

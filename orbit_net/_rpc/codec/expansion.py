@@ -1,0 +1,54 @@
+"""Bounds the memory of a small message, whose decoder counts nothing. An empty row of a wide class takes kilobytes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._rpc.codec.meter import UNIT_BYTES
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.codec.fields import Field
+
+USUAL: Final = 64
+"""The most by which a message of narrow classes expands."""
+_SHORTEST_ROW: Final = 2
+"""Bytes of an empty message in a list."""
+
+
+class _Widest:
+    """The highest expansion of any class that this process has decoded."""
+
+    expansion = USUAL
+
+
+widest: Final = _Widest()
+
+
+def blocks_of(fields: list[Field]) -> int:
+    """Estimate the memory of an empty message, in blocks of 64 bytes."""
+    # From 30 attributes on, CPython gives each instance a dictionary with its own keys.
+    size = 80 + len(fields) * (8 if len(fields) < 29 else 36)
+    return max(2, size // 64 + sum(bool(field.repeated or field.key) for field in fields))
+
+
+def note_class(fields: list[Field]) -> None:
+    """Note that a class with these fields is in use."""
+    widest.expansion = max(widest.expansion, _of_rows(fields))
+
+
+def expansion_of(root: Any) -> int:
+    """Return the most by which a message of a class may have expanded. Classes that were never used hold nothing."""
+    expansion, pending, seen = USUAL, [root], set()
+    while pending:
+        cls = pending.pop()
+        fields = getattr(cls, "__dict__", {}).get("_orbit_net_fields")
+        if fields is None or cls in seen:
+            continue
+        seen.add(cls)
+        expansion = max(expansion, _of_rows(fields))
+        pending += [field.kind.cls for field in fields if field.kind.type == "message"]
+    return expansion
+
+
+def _of_rows(fields: list[Field]) -> int:
+    return blocks_of(fields) * UNIT_BYTES // _SHORTEST_ROW
