@@ -56,20 +56,23 @@ def metered_budget(elements: int, *, units_each: int = 1) -> Iterator[bool]:
     """Return a decoder's budget of ``elements``, which reports them as they are taken."""
     if (meter := current_meter.get()) is None:
         return repeat(True, elements)
-    return chain.from_iterable(_batches(repeat(True, elements), elements, meter, units_each))
+    return chain.from_iterable(repeat(True, size) for size in _batches(elements, meter, units_each))
 
 
 def metered(items: Collection[Item], *, units_each: int) -> Iterable[Item]:
     """Return ``items`` for a loop that works on each."""
     if (meter := current_meter.get()) is None:
         return items
-    return chain.from_iterable(_batches(iter(items), len(items), meter, units_each))
+    rest = iter(items)
+    return chain.from_iterable(islice(rest, size) for size in _batches(len(items), meter, units_each))
 
 
-def _batches(items: Iterator[Item], count: int, meter: Meter, units_each: int) -> Iterator[Iterable[Item]]:
+def _batches(count: int, meter: Meter, units_each: int) -> Iterator[int]:
+    """Report each batch of ``count`` elements, and yield its size."""
     for left in range(count, 0, -BATCH):
-        meter.add(min(left, BATCH) * units_each)
-        yield islice(items, BATCH)
+        size = min(left, BATCH)
+        meter.add(size * units_each)
+        yield size
 
 
 def reports_work(codec: object) -> bool:
