@@ -87,6 +87,8 @@ _QUICK_GROWTH: Final = 0.02
 """A growth of the process, as a share of its limit, that makes a survey due."""
 _SECONDS_A_CALL: Final = 0.000_02
 """The delay of a survey after memory was freed, per open call: several times what the survey takes."""
+_ENDED_TOGETHER: Final = 1_000
+"""The most calls that one survey ends. Their handlers take about 0.15 s to unwind, and their windows hold 250 MiB."""
 _TICK: Final = 1.0
 """Seconds between surveys while the server is crowded, and between admissions by the third rule if none finishes."""
 _STALLED_TICKS: Final = 10
@@ -297,11 +299,12 @@ class RequestMemory:
                 "the process is nearly out of memory; ending the calls that hold most, starting with those of %s",
                 largest[0].stream.connection.peer,
             )
-        for holding in largest:
+        for holding in largest[:_ENDED_TOGETHER]:
             if excess <= 0:
                 return
             excess -= holding.worst
             _end(holding.stream, _IN_DANGER)
+        self._survey_soon()
 
     def _reset_stalled(self, survey: Survey, excess: int) -> None:
         before, self._stalled = self._stalled, {}
