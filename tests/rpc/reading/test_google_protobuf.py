@@ -4,7 +4,7 @@ import pytest
 
 from support.programs import output_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.once]
 
 PROGRAM = """
 from functools import partial

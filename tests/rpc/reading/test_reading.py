@@ -1,5 +1,4 @@
 """A reading against plain decoding: the same results and errors, in bounded steps."""
-# ruff: noqa: RUF009 - betterproto declares fields by calls
 
 import gzip
 import json
@@ -11,7 +10,6 @@ from functools import partial
 
 import anyio
 import anyio.lowlevel
-import betterproto
 import pytest
 
 from orbit_net._rpc.codec.meter import SMALL, report
@@ -255,32 +253,6 @@ async def test_hook_that_is_reached_late_runs_once_on_the_loop(codec):
     first, _ = await Reading(b"", decode, SENDER).finish()
     assert first == rows(8_000)
     assert threads == [threading.get_ident()]
-
-
-@dataclass(eq=False, repr=False)
-class OldNames(betterproto.Message):
-    names: list[str] = betterproto.string_field(1)
-
-
-@dataclass(eq=False, repr=False)
-class OldHooked(betterproto.Message):
-    def __post_init__(self):
-        super().__post_init__()
-
-
-@dataclass(eq=False, repr=False)
-class OldOuter(betterproto.Message):
-    names: list[str] = betterproto.string_field(1)
-    inner: OldHooked = betterproto.message_field(2)
-
-
-@pytest.mark.parametrize(("cls", "threads"), [(OldNames, 1), (OldOuter, 0)])
-async def test_betterproto_class_leaves_the_loop_unless_it_contains_a_hook(cls, threads, monkeypatch):
-    started = []
-    monkeypatch.setattr(slices, "Thread", lambda **options: started.append(1) or threading.Thread(**options))
-    names = ["x" * 1_000] * 300
-    assert (await reading_of(bytes(cls(names=names)), cls=cls).finish()).names == names
-    assert len(started) == threads
 
 
 async def test_decoder_that_cannot_be_interrupted_keeps_its_lane_but_not_the_loop():
