@@ -28,7 +28,7 @@ PUT = RequestOp(request_put=PutRequest(key=b"z"))
 
 def filled():
     keyspace = Keyspace()
-    for key, value in [(b"big", bytes(700_000)), *((b"k%05d" % number, b"") for number in range(5_000))]:
+    for key, value in [(b"big", bytes(700_000)), *((b"k%05d" % number, b"") for number in range(15_000))]:
         keyspace.versions.record(KeyValue(key=key, value=value, create_revision=2, mod_revision=2, version=1))
     keyspace.versions.commit()
     return keyspace
@@ -92,7 +92,7 @@ def test_transaction_of_too_many_parts_is_rejected_before_it_is_checked():
 
 def test_transaction_yields_between_its_ranges_with_the_same_result():
     command = encode_request(TxnRequest(compare=[EXISTS] * 3, success=[*reading(SORTED, 4).success, PUT]))
-    assert list(filled()._apply_steps(1, command)).count(5_000) == 7
+    assert list(filled()._apply_steps(1, command)).count(15_000) == 7
     answer = complete(filled()._apply_steps(1, command))
     assert answer.succeeded
-    assert [each.response_range.kvs[0].key for each in answer.responses[:4]] == [b"k04999"] * 4
+    assert [each.response_range.kvs[0].key for each in answer.responses[:4]] == [b"k14999"] * 4

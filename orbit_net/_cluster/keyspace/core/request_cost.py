@@ -41,13 +41,14 @@ class CostLimits(NamedTuple):
     unseen_keys: int
 
 
-OF_ANYONE: Final = CostLimits(parts=200_000, keys=5_000_000, size=512 * 2**20, spares_largest=True, unseen_keys=0)
-"""More would hold a node for longer than an election timeout."""
+OF_ANYONE: Final = CostLimits(parts=1_000_000, keys=50_000_000, size=2 * 2**30, spares_largest=True, unseen_keys=0)
+"""More would hold a node for about 20 s, which costs it its lease. Anything less may have worked for a program."""
 OF_CLIENTS: Final = CostLimits(parts=10_000, keys=500_000, size=64 * 2**20, spares_largest=False, unseen_keys=3_000)
 """With ``directory.protected``: about a quarter of a second. A write may still compare 128 short ranges."""
 
 _COUNTED_TOGETHER: Final = 1_000
 """Keys that are counted in the time of visiting one."""
+_WHOLE_RANGE: Final = "with a sort order, a filter or a revision, a range visits all its keys despite its limit"
 _PER_KEY: Final = 200
 """Bytes that take as long to encode as the other fields of a returned key."""
 
@@ -131,5 +132,5 @@ def _response_size(versions: MvccStore, read: RangeRequest) -> int:
 
 
 def _too_costly(excess: str) -> GRPCError:
-    text = f"etcdserver: the request would {excess}; use narrower ranges, a limit, or several requests"
+    text = f"etcdserver: the request would {excess}; use narrower ranges or several requests ({_WHOLE_RANGE})"
     return GRPCError(Status.RESOURCE_EXHAUSTED, text)
