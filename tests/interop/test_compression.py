@@ -26,14 +26,14 @@ chosen = pytest.mark.parametrize("encoding", ALGORITHMS)
 def inflated(monkeypatch):
     """Return a list to which each message that we inflate adds the encoding."""
     seen = []
-    inflate = compression.decompress
+    inflate = compression.decompress_if_small
 
     def decompress(message, encoding, *rest):
         seen.append(encoding)
         return inflate(message, encoding, *rest)
 
     for module in ("client.call", "server.call"):
-        monkeypatch.setattr(f"orbit_net._rpc.{module}.decompress", decompress)
+        monkeypatch.setattr(f"orbit_net._rpc.{module}.decompress_if_small", decompress)
     return seen
 
 
