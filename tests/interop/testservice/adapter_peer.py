@@ -30,7 +30,11 @@ def main(api, *files):
     from .grpcio_server import grpcio_server
 
     # The programs see which messages came compressed by an option of grpcio's core that the adapter does not have.
-    client_call.decompress = server_call.decompress = lambda *arguments: gzip.compress(decompress(*arguments))
+
+    def as_gzip(message, encoding, accepted, limit, _small):
+        return gzip.compress(decompress(message, encoding, accepted, limit))
+
+    client_call.decompress_if_small = server_call.decompress_if_small = as_gzip
     theirs = import_theirs()
     authority, certificate, key = (Path(file).read_bytes() for file in files)
     for_servers = {"plain": None, "tls": grpcio.ssl_server_credentials([(key, certificate)])}

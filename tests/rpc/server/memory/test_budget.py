@@ -230,6 +230,7 @@ async def test_half_received_messages_are_reset_only_above_the_budget(limit, sur
         assert len(server._context.memory.calls) == survivors
 
 
+@pytest.mark.cpython
 def test_partial_message_costs_what_has_arrived():
     tracemalloc = pytest.importorskip("tracemalloc")
     deframer, data = Deframer(4 * MIB), pack_prefix(0, 4 * MIB) + bytes(MIB + 1)
