@@ -66,9 +66,15 @@ def free_address_space(root: Path = Path("/")) -> float:
     return inf
 
 
+def _read(path: Path) -> str:
+    """Read a file of the kernel. That waits for no disk, so it may be done on an event loop, and needs no buffer."""
+    with path.open("rb", buffering=0) as file:
+        return file.readall().decode()
+
+
 def _table(path: Path) -> dict[str, int]:
     """Read a file with a name and a number on each line."""
-    rows = map(str.split, path.read_text("ascii").splitlines())
+    rows = map(str.split, _read(path).splitlines())
     return {row[0]: int(row[1]) for row in rows}
 
 
@@ -84,7 +90,7 @@ def _ram(root: Path) -> Iterator[Limit]:
 
 def _rlimits(root: Path) -> Iterator[Limit]:
     def used(column: int) -> int:
-        return int((root / "proc/self/statm").read_text("ascii").split()[column]) * mmap.PAGESIZE
+        return int(_read(root / "proc/self/statm").split()[column]) * mmap.PAGESIZE
 
     with suppress(ImportError, AttributeError):
         import resource  # noqa: PLC0415 - not on every system
@@ -98,7 +104,7 @@ def _rlimits(root: Path) -> Iterator[Limit]:
 def _cgroups(root: Path) -> Iterator[Limit]:
     """Yield the limits of the process's cgroup and of its ancestors. A container may see only the last of them."""
     try:
-        lines = (root / "proc/self/cgroup").read_text("utf-8").splitlines()
+        lines = _read(root / "proc/self/cgroup").splitlines()
     except _UNKNOWN:
         return
     for line in lines:
@@ -110,11 +116,11 @@ def _cgroups(root: Path) -> Iterator[Limit]:
         for each in (group, *group.parents):
             folder = root / files.mount / each
             with suppress(*_UNKNOWN):  # such as "max"
-                if size := int((folder / files.limit).read_text("ascii")):
+                if size := int(_read(folder / files.limit)):
                     yield Limit(size, partial(_cgroup_usage, folder, files))
 
 
 def _cgroup_usage(folder: Path, files: _CgroupFiles) -> int:
     statistics = _table(folder / "memory.stat")
     cached = sum(statistics[key] for key in files.reclaimable.split())
-    return int((folder / files.usage).read_text("ascii")) - cached
+    return int(_read(folder / files.usage)) - cached

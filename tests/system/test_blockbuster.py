@@ -1,4 +1,4 @@
-"""TLS under blockbuster, which raises an error for a blocking call on asyncio's event loop."""
+"""TLS and large messages under blockbuster, which raises an error for a blocking call on asyncio's event loop."""
 
 import subprocess
 import sys
@@ -11,6 +11,7 @@ import asyncio, os, sys
 from blockbuster import blockbuster_ctx
 from orbit_net.client import Channel, TlsConfig, TlsMaterial
 from orbit_net.server import Server
+from support.batches import Batches, echo, rows
 from support.certificates import Site
 from support.echo import Echo, EchoStub, RawCodec
 
@@ -25,7 +26,13 @@ PAIRS = [
     (TlsConfig(**in_memory), TlsConfig(**in_memory)),
 ]
 
+LARGE = rows(20_000)
+
 async def main():
+    async with Server([Batches()]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target) as channel:
+            assert await echo(channel, LARGE) == LARGE
     for server_tls, client_tls in PAIRS:
         async with Server([Echo()], codec=RawCodec(), tls=server_tls) as server:
             [target] = await server.listen("127.0.0.1:0")
@@ -39,7 +46,7 @@ with blockbuster_ctx():
 
 @pytest.mark.slow
 @pytest.mark.once
-def test_tls_channels_and_servers_pass_under_blockbuster(tmp_path):
+def test_tls_and_large_messages_pass_under_blockbuster(tmp_path):
     pytest.importorskip("blockbuster")
     command = [sys.executable, "-c", PROGRAM, tmp_path]
     done = subprocess.run(command, cwd=Path(__file__).parents[1], capture_output=True, text=True, check=False)

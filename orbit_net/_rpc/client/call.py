@@ -23,15 +23,13 @@ from orbit_net._rpc.client.request_sender import RequestSender
 from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of, with_http_head
 from orbit_net._rpc.client.stream import headers_of
 from orbit_net._rpc.codec.codec import decode_failure
-from orbit_net._rpc.codec.meter import SMALL, reports_work
+from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2 import compression as codings
 from orbit_net._rpc.http2.compression import Inflater, decompress_if_small
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata, decode_metadata
 from orbit_net._rpc.interceptor import Hooked
-from orbit_net._rpc.reading.lanes import Sender
-from orbit_net._rpc.reading.reading import Reading, Supervisor
 from orbit_net._rpc.senders import Senders
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, RpcError
@@ -52,6 +50,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.interceptor import CallHooks
+    from orbit_net._rpc.reading.reading import Reading
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.stream import Waiter
 
@@ -611,28 +610,23 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         return message
 
     async def _decode_large(self, content: bytes | Inflater, stream: AttemptStream) -> Any:
+        from orbit_net._rpc.client.large_response import WhileOpen, new_reading  # noqa: PLC0415 - see its docstring
+
         if self._reading is None:
-            codec, cls = self._context.codec, self._reply_type
-            self._reading = Reading(
-                content,
-                lambda whole: codec.decode(whole, cls),
-                self._origin(),
-                is_metered=reports_work(codec),
-                on_inflated=None if stream.meter is None else stream.meter.on_inflated,
-            )
+            self._reading = new_reading(content, self._context.codec, self._reply_type, self._call.peer, stream.meter)
         reading = self._reading
         try:
             with self._call.decoding():
-                return await reading.finish(_WhileOpen(self._call))
+                return await reading.finish(WhileOpen(self._raise_if_failed))
         except MessageError as error:
             raise self._not_inflated(error) from None
         finally:
             if reading.has_ended:
                 self._reading = None
 
-    def _origin(self) -> Sender:
-        peer = self._call.peer
-        return Sender("response", "" if peer is None else peer.host, str(peer))
+    def _raise_if_failed(self) -> None:
+        if self._call.failure is not None:
+            raise self._call.error()
 
     def _drop_reading(self) -> None:
         if self._reading is not None:
@@ -840,17 +834,6 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             "over" if call.state >= DELIVERED else "open" if call.stream else "waiting" if self._requested else "new"
         )
         return f"<ClientStream {self.method} {state}, {self._sent} sent, {self._received} received>"
-
-
-class _WhileOpen(Supervisor):
-    """Stops the decoding of a response when its call fails or is cancelled."""
-
-    def __init__(self, call: Call) -> None:
-        self._call = call
-
-    def check(self) -> None:
-        if self._call.failure is not None:
-            raise self._call.error()
 
 
 def _already_ended() -> LocalProtocolError:
