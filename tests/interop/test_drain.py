@@ -152,7 +152,9 @@ class Load:
     async def calls(self):
         """Make one unary call after the other."""
         while not self.over:
-            await self._resumed.wait()
+            # Waiting for an event that is set yields too, and a pause would then miss this call.
+            while not self._resumed.is_set():
+                await self._resumed.wait()
             self.made += 1
             self.open += 1
             await self.call(b"%d" % self.made)
