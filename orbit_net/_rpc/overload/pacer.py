@@ -137,6 +137,8 @@ class Pacer(StartQueue):
     def _end_of_pass(self) -> None:
         now = stopwatch.now()
         self._fair_queue.paced += self._granted - self.allowance
+        if self.waiting:
+            self._fair_queue.have_calls_waited = True
         self.end_pass(now - self._pass_began)
         is_all_booked = self._begin_round()
         is_busy = self.spent > BUSY or self.allowance < BUDGET

@@ -14,6 +14,10 @@ short passes pays one callback per window. An idle loop has none, and a frozen c
 Waiting pieces run in *rounds*, one in a pass, each with a window of its own. A few passes without a round follow a long
 one, so that a call, which needs several passes, does not meet a round in each.
 
+If other tasks make the passes long, rounds grow, so that input keeps its share of the loop. They do not grow while
+calls wait in the pacer. More input would only lengthen that queue. And the "other" work is then mostly that of the
+calls which the rounds have read, so rounds and passes would lengthen each other until heartbeats come too late.
+
 The order is that of weighted fair queueing. A piece's *tag* is the number of bytes that each connection will have had
 processed when it is done, if all get equal shares. The lowest tag goes first. So a small piece overtakes large ones,
 and the backlog of a connection delays mostly that connection. The order uses bytes because the time of a piece is not
@@ -100,12 +104,14 @@ class FairQueue:
         until: The stopwatch time at which the window ends. Before it, a hot path need not call :meth:`is_full`.
         paced: The seconds that starts of calls have taken in this pass. The pacer adds them. Rounds must not grow with
             them, because its allowance grows with the rounds.
+        have_calls_waited: Whether the pacer has had a queue since the rounds were last sized. The pacer sets it.
     """
 
     def __init__(self, backend: EventLoop) -> None:
         self.backend = backend
         self.until = -inf
         self.paced = 0.0
+        self.have_calls_waited = False
         self._has_pass_ended = True
         """Whether the pass that opened the window has ended."""
         self._spare = _SPARE
@@ -234,7 +240,9 @@ class FairQueue:
         self._others = min(self._others, (self._last_rest + others) / 2)
         self._last_rest = others
         if not self._rests:
-            self._round_seconds = min(max(BUDGET, _SHARE_OF_LOOP * (_REST + 1) * self._others), _MAX_ROUND)
+            share = _SHARE_OF_LOOP * (_REST + 1) * self._others
+            self._round_seconds = BUDGET if self.have_calls_waited else min(max(BUDGET, share), _MAX_ROUND)
+            self.have_calls_waited = False
 
     def _begin_round(self) -> None:
         tries = max(2 * self._started, round(self._round_seconds / _PER_TRY))

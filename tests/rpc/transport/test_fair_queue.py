@@ -235,6 +235,29 @@ async def test_rounds_and_the_allowance_of_the_pacer_do_not_make_each_other_grow
     assert work.longest < 100
 
 
+@pytest.mark.slow
+async def test_rounds_do_not_grow_with_the_untimed_work_of_the_calls_that_they_read(work):
+    async def call(pacer):
+        work.do(0.0002)  # its task starts
+        await pacer.wait("method", anyio.current_time())
+        work.do(0.0002)
+        pacer.allowance -= 0.0002
+        await anyio.lowlevel.checkpoint()
+        work.do(0.0002)  # its task ends
+
+    async def connection(source):
+        await run_piece(work, source, LARGE, None, 0.002)
+        for _ in range(20):
+            tasks.start_soon(call, current_pacer())
+
+    async with watched(work) as tasks:
+        current_pacer().allowance = 0
+        for source in range(150):
+            tasks.start_soon(connection, source)
+        await work.reach(150 + 150 * 20 * 3)
+    assert work.longest < 300
+
+
 @pytest.mark.parametrize("passes", range(6))
 async def test_cancelled_pieces_leave_nothing_behind(work, passes):
     queue = current_fair_queue()
