@@ -13,7 +13,7 @@ message                 steps
 1,000 rows              the attempt succeeds: no thread, and no await
 4 MB of bytes           the same
 4 MB of rows            the attempt stops after 0.5 ms; a turn; about 200 slices
-4 MB of rows, gzip      a turn; 16 slices of decompression; then as above, in the same turn
+4 MB of rows, gzip      a turn; 8 slices of decompression; then as above, in the same turn
 a class with a hook     the attempt continues to the end, because the program's code must run once, and on the loop
 ======================  ==========================================================================================
 

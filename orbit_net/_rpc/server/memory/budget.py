@@ -26,7 +26,8 @@ the order of what its connection holds, least first:
 
 **Danger.** Waiting alone is not enough. Credit that was granted cannot be withdrawn, and 25,600 streams start with
 256 KiB each. Small messages never wait, but expand. One message may be larger than everything that is left. In all
-these cases the choice is between some calls and the process.
+these cases the choice is between some calls and the process. A survey lists the calls to end, and they end in batches
+for as long as the danger lasts. A survey for each batch would occupy the loop while a client replaces the ended calls.
 
 **Cost.** Nothing is counted per small message. Readers and decoders report bytes in batches, and
 every few megabytes the budget looks at the process. Only if that is filling up does a survey visit the calls.
@@ -88,7 +89,7 @@ _QUICK_GROWTH: Final = 0.02
 _SECONDS_A_CALL: Final = 0.000_02
 """The delay of a survey after memory was freed, per open call: several times what the survey takes."""
 _ENDED_TOGETHER: Final = 1_000
-"""The most calls that one survey ends. Their handlers take about 0.15 s to unwind, and their windows hold 250 MiB."""
+"""The most calls in one batch. Their handlers take about 0.15 s to unwind, and their windows hold 250 MiB."""
 _TICK: Final = 1.0
 """Seconds between surveys while the server is crowded, and between admissions by the third rule if none finishes."""
 _STALLED_TICKS: Final = 10
@@ -129,6 +130,9 @@ class RequestMemory:
         self._admitted: dict[Claim, None] = {}
         self._stalled: dict[CallStream, tuple[int, int]] = {}
         """The buffered bytes of each half-received message, and the ticks for which they have not changed."""
+        self._to_end: list[CallStream] = []
+        """The calls that end next if the danger lasts. The list is used for one tick after ``_listed_at``."""
+        self._listed_at = -inf
         self._warnings = LogRateLimiter(OUTAGE)
         self._errors = LogRateLimiter(OUTAGE)
 
@@ -179,7 +183,7 @@ class RequestMemory:
             return size
         if not self.has_room(claim, size):
             return 0
-        # Whoever announces messages and sends nothing must not be able to send them all at once, later.
+        # Limit the total credit, or a client could announce many messages and later send them all at once.
         if claim.admitted_at is None and self._promised and self._promised + size > self.limit * _RESERVE:
             return min(size, _PIECE)
         self._promise(claim, size)
@@ -253,12 +257,17 @@ class RequestMemory:
 
     def _act(self, share: float | None) -> None:
         now = self._timers.now()
+        is_in_danger = share is not None and share >= _DANGER
+        self._since_survey = 0
+        self._surveyed_share = share or 0.0
+        if is_in_danger and self._to_end and now < self._listed_at + _TICK:
+            self._end_batch()
+            return
+        self._to_end.clear()
         self._reconsider(now)
         survey = self.survey()
-        self._since_survey = 0
         self._surveyed_use = survey.used
         self._surveyed_worst = survey.worst
-        self._surveyed_share = share or 0.0
         room = self.limit - survey.used
         if self._is_default and share is not None:
             room = max(room, int((_CROWDED - share) * self._default / _DEFAULT_SHARE))
@@ -270,7 +279,7 @@ class RequestMemory:
                 survey.used >> 20,
                 self.limit >> 20,
             )
-        if share is not None and share >= _DANGER:
+        if is_in_danger:
             self._end_largest(survey, now)
         if now >= self._ticked_at + _TICK:
             self._ticked_at = now
@@ -299,12 +308,21 @@ class RequestMemory:
                 "the process is nearly out of memory; ending the calls that hold most, starting with those of %s",
                 largest[0].stream.connection.peer,
             )
-        for holding in largest[:_ENDED_TOGETHER]:
+        for holding in largest:
             if excess <= 0:
-                return
+                break
             excess -= holding.worst
-            _end(holding.stream, _IN_DANGER)
-        self._survey_soon()
+            self._to_end.append(holding.stream)
+        self._listed_at = now
+        self._end_batch()
+
+    def _end_batch(self) -> None:
+        batch, self._to_end = self._to_end[:_ENDED_TOGETHER], self._to_end[_ENDED_TOGETHER:]
+        for stream in batch:
+            if stream in self.calls:
+                _end(stream, _IN_DANGER)
+        if self._to_end:
+            self._survey_soon()
 
     def _reset_stalled(self, survey: Survey, excess: int) -> None:
         before, self._stalled = self._stalled, {}

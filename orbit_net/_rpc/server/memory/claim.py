@@ -1,4 +1,4 @@
-"""What one call with large requests takes from the budget, and how it waits for more."""
+"""The memory account of one call with large requests, through which the call waits for the budget."""
 
 from __future__ import annotations
 

@@ -170,6 +170,22 @@ async def test_in_danger_the_connection_that_holds_most_loses_calls(process, cap
     assert "nearly out of memory" in caplog.text
 
 
+@pytest.mark.parametrize(("danger_lasts", "ended"), [(True, range(22, 31)), (False, [2])])
+async def test_one_survey_ends_calls_in_batches_while_the_danger_lasts(process, monkeypatch, danger_lasts, ended):
+    monkeypatch.setattr(budget, "_ENDED_TOGETHER", 2)
+    async with crowd(30, limit=None, settings=GZIP) as site:
+        memory, surveys = site.server._context.memory, []
+        survey = memory.survey
+        monkeypatch.setattr(memory, "survey", lambda: surveys.append(1) or survey())
+        process.share = 0.95
+        memory._act(process.share)
+        if not danger_lasts:
+            process.share = 0.6
+        await anyio.sleep(0.1)
+        assert site.statuses.count(Status.RESOURCE_EXHAUSTED) in ended
+        assert len(surveys) <= 3
+
+
 async def test_small_requests_that_expand_are_ended_in_danger(process):
     process.share = 0.95
     async with crowd(40, limit=None, request=rows(1_400), settings=GZIP) as site:
