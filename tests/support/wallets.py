@@ -21,7 +21,7 @@ from orbit_net.testing import memory_pair
 
 __all__ = ["Purse", "ScriptedStore", "Wallet", "nodes"]
 
-_SCHEMAS = "#schema/"
+_OWN = ("#schema/", "#sweep")
 """The records that nodes read and write at their start. They are neither counted nor scripted."""
 
 
@@ -99,12 +99,12 @@ class ScriptedStore(MemoryStore):
 
     async def load(self, actor):
         """Count the load."""
-        self.loads += not actor.startswith(_SCHEMAS)
+        self.loads += not actor.startswith(_OWN)
         return await super().load(actor)
 
     async def commit(self, writes):
         """Record the commit, and follow the script."""
-        if writes[0].actor.startswith(_SCHEMAS):
+        if writes[0].actor.startswith(_OWN):
             return await super().commit(writes)
         self.commits.append(writes)
         step = self.script.pop(0) if self.script else super().commit

@@ -34,9 +34,14 @@ class Listed(NamedTuple):
     due: int | None
 
 
+def may_lack_state(record: Record) -> bool:
+    """Return False for nearly every record that has state, without parsing it."""
+    return not _HAS_STATE.match(record.data)
+
+
 def is_tombstone(record: Record) -> bool:
     """Return whether a record has neither state nor reminders. An unreadable one may have either."""
-    if record.due is not None or _HAS_STATE.match(record.data):  # spares parsing nearly every record
+    if record.due is not None or not may_lack_state(record):
         return False
     try:
         return read_json(record.data)["state"] is None

@@ -17,6 +17,7 @@ from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.durable.poller import ReminderPoller
 from orbit_net._cluster.actors.durable.schema_guard import Incompatible, SchemaGuard, cause_of
+from orbit_net._cluster.actors.durable.sweeper import CHECK_INTERVAL, keep_sweeping
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.model.message import RELEASE, DurableInvocation
@@ -73,6 +74,7 @@ class Host:
         self.durable_types: set[str] = set()
         self.schemas = SchemaGuard()
         self.reminders = ReminderPoller(self)
+        self.sweep_interval = CHECK_INTERVAL
         self._tasks = tasks
         self.timers = timers
         """Its ``now`` is the event loop's clock, several times faster than anyio's."""
@@ -115,9 +117,10 @@ class Host:
         return None
 
     def start(self) -> None:
-        """Start delivering reminders, if the node runs and has durable types."""
+        """Start delivering reminders and sweeping the store, if the node runs and has durable types."""
         if self.durable_types and self._tasks.running and not self._polling:
             self.start_soon(self.reminders.run, self.store)
+            self.start_soon(keep_sweeping, self.store, self.now, self.sweep_interval)
             self._polling = True
 
     def now(self) -> int:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json, write_unicode_json
 from orbit_net._cluster.actors.durable.conversion import within
+from orbit_net._cluster.actors.durable.header import NO_HEADER, Header
 from orbit_net._cluster.actors.durable.values import Converters
 from orbit_net._cluster.actors.failure import classes_of, refusal
 from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT, SETTLED
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit_net._cluster.actors.durable.fingerprint import Fingerprint
-    from orbit_net._cluster.actors.durable.header import Header
 
 TABLES: Final = ("keys", "slots", "retries")
 """The names of the tables in a record."""
@@ -48,6 +48,8 @@ _STEP: Final = 60_000
 """Milliseconds beyond which a time in the future is taken for that of a wrong clock."""
 _OTHERS: Final = ""
 """The name under which the leads of callers beyond :data:`_SLOTS` are merged."""
+_NO_SLOT: Final = "-"
+"""The name of the entry that keeps a table without receipts in its record: a table without entries is not written."""
 _EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -134,6 +136,12 @@ class Table(NamedTuple):
         table = Table(entries, size, self.forgotten, self.recent, self.has_notes or bool(receipt.note))
         return table.forgetting(dropped, now) if dropped or self.recent or self.forgotten > now else table
 
+    def emptied(self, now: int) -> Table:
+        """Return the table after all its receipts were dropped."""
+        if not self.entries:
+            return self
+        return self.added(_NO_SLOT, Receipt(0, 0, None), now, limit=1, retention=0)
+
     def field(self, name: str) -> str:
         """Return the table as a field of the document, with a leading comma; nothing if it is empty."""
         if not self.entries:
@@ -183,6 +191,19 @@ class Receipts(NamedTuple):
         if keys.entries or retries.entries:
             text = f"{keys.field('keys')}{text}{retries.field('retries')}"
         return f'{text},"leads":{write_unicode_json(leads)}' if leads else text
+
+    @property
+    def expiry(self) -> int | None:
+        """The time at which all receipts are as old as keys are kept, or None if there are no receipts."""
+        times = [receipt.at for receipt, _ in self.keys.entries.values()]
+        for table in (self.slots, self.retries):
+            times += [receipt.at for slot, (receipt, _) in table.entries.items() if slot != _NO_SLOT]
+        return max(times) + _KEY_RETENTION if times else None
+
+    def without_results(self, now: int) -> Receipts:
+        """Return what must stay after the :attr:`expiry`: the times by which a very late attempt is rejected."""
+        emptied = Receipts(Table(), self.slots.emptied(now), self.retries.emptied(now), self.leads)
+        return emptied._with_lead(NO_HEADER, now)
 
     def earlier_outcome(
         self, header: Header, fingerprint: Fingerprint | None, now: int

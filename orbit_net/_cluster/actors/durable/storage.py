@@ -39,6 +39,8 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 _ABSENT: Final = Snapshot()
 MAX_STATE: Final = 512 * 1_024
 """Maximum bytes of the state and reminders in one commit. The store's limit leaves room for the rest of the records."""
+_CLOCK_MARGIN: Final = 3_600_000
+"""Milliseconds by which the clock of the node that sweeps may be ahead. Beyond that, one save is stale and retried."""
 
 
 class Storage:
@@ -50,6 +52,7 @@ class Storage:
         "_fresh",
         "_host",
         "_reference",
+        "_trusted_until",
         "actor",
         "broken",
         "loads",
@@ -73,9 +76,14 @@ class Storage:
         """The number of refreshes started."""
         self._fresh = 0
         """The refresh that gave the snapshot, or 0 if the record may have changed since."""
+        self._trusted_until: int | None = None
+        """For a record without state, the time from which the :mod:`sweeper` may write it."""
 
     def is_current(self, loads: int) -> bool:
         """Return whether the snapshot serves a call that arrived when :attr:`loads` had this value."""
+        if self._trusted_until is not None and self._host.now() >= self._trusted_until:
+            self._trusted_until = None
+            self.distrust()
         return self.trusted or self._fresh > loads
 
     def distrust(self) -> None:
@@ -151,6 +159,8 @@ class Storage:
         if document.state is not None and document.state.defaults is not COMPLETE:
             document = document._replace(state=document.state._replace(defaults=COMPLETE))
         self.snapshot, self.trusted = Snapshot(version, fence, document), True
+        expiry = document.receipts.expiry if document.state is None else None
+        self._trusted_until = None if expiry is None else expiry - _CLOCK_MARGIN
         if document.reminders:
             self._host.reminders.expect(document.due or 0)
             since = (one.since or 0 for one in document.reminders.values() if one.retry is None or one.failures)
