@@ -69,7 +69,7 @@ floods: .venv-full/installed ## run the stress tests with thousands of calls and
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(FLOODS) $(call pick,-k 'not trio')
 
 costs: .venv-full/installed ## check the CPU time and memory that hostile input costs
-	$(BIN)/pytest -q -m stress $(COSTS)
+	$(BIN)/pytest -q -m stress $(COSTS) $(call pick,-k 'not long_crowd and not (crowd_without and rows)')
 
 mutants: .venv-full/installed ## check that the simulations and crash tests find each injected bug
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(MUTANTS) $(call pick,--sample=12)

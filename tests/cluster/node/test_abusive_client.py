@@ -4,27 +4,15 @@ The cases share a cluster, which is replaced after a failure. An input is sent u
 limited time: decoding every input to its end would take minutes.
 """
 
-import asyncio
-import json
-import os
-import subprocess
 import sys
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 import anyio
 import pytest
 from benchmarks.isolation.inputs import ALL, CONTROL, CROWDS, HEALTH, MIB, UNKNOWN_FIELD, Input, repeated
-from benchmarks.isolation.sender import Progress, send
 
-from orbit_net.client import Channel
-from orbit_net.interceptors import BearerToken
-from orbit_net.proto.etcdserverpb import LeaseLeasesRequest
-from orbit_net.proto.etcdserverpb.services import LeaseStub
-from orbit_net.proto.orbit.node import GetReportRequest
-from orbit_net.proto.orbit.node.services import OperatorServiceStub
-from support.etcd_server import free_ports
+from support.guarded_cluster import Cluster, sending
 from support.guarded_node import TOKEN
 from support.timeouts import HANG
 from support.untrusted_clients import invocation
@@ -35,7 +23,6 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="not applicable: the cap on memory needs Linux"),
 ]
 
-ROOT = Path(__file__).parents[3]
 NODE_SIZE = 16 * MIB - 1_024
 """Just below a node's ``max_receive_message``."""
 SHORTEST, LONGEST = 0.1, 1.5
@@ -43,7 +30,7 @@ SHORTEST, LONGEST = 0.1, 1.5
 TO_THE_END = 8.0
 """Replaces ``LONGEST`` for an input whose expensive part follows the decoding."""
 CROWD_CALLS = 4
-"""Per connection. On 256 connections that is 4 GB of requests; opening 100 on each would take seconds per case."""
+"""Per connection. On 256 connections that is 4 GB of requests. ``test_crowded_node.py`` opens 100 on each."""
 
 
 def expanding(path):
@@ -75,49 +62,6 @@ INPUTS = {
 }
 
 
-class Cluster:
-    """The processes, and the state in which they started."""
-
-    def __init__(self, folders):
-        self._folders = folders
-        self._processes = []
-        self.ports = {}
-        self.initial = None
-
-    async def start(self):
-        self.stop()
-        self._folder = self._folders.mktemp("cluster")
-        self.ports = dict(zip("abc", free_ports(3), strict=True))
-        peers = json.dumps({name: f"127.0.0.1:{port}" for name, port in self.ports.items()})
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, [ROOT, ROOT / "tests", ROOT / "scripts"]))}
-        for name in self.ports:
-            command = [sys.executable, "-m", "support.guarded_node", name, str(self._folder / name), peers]
-            with (self._folder / "log").open("ab") as log:
-                self._processes.append(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment))
-        for process in self._processes:
-            assert await anyio.to_thread.run_sync(process.stdout.readline, abandon_on_cancel=True), self.log()
-        self.initial = await self.state()
-
-    async def state(self):
-        """Return the set of the nodes' views: the leader, the term and the IDs of the leases."""
-        views = set()
-        bearer = BearerToken(TOKEN, allow_plaintext=True)
-        for port in self.ports.values():
-            async with Channel(f"127.0.0.1:{port}", interceptors=[bearer]) as channel:
-                leases = (await LeaseStub(channel).lease_leases(LeaseLeasesRequest())).leases
-                raft = (await OperatorServiceStub(channel).get_report(GetReportRequest())).raft
-            views.add((raft.leader, raft.term, frozenset(lease.id for lease in leases)))
-        return views
-
-    def log(self):
-        return (self._folder / "log").read_text("utf-8")[-4_000:]
-
-    def stop(self):
-        while self._processes:
-            with self._processes.pop() as process:
-                process.kill()
-
-
 @pytest.fixture
 def anyio_backend():
     """The sender needs asyncio, and the nodes are programs of their own."""
@@ -132,19 +76,11 @@ def cluster(tmp_path_factory):
 
 
 async def abuse(name, port, token):
-    progress = Progress()
-    sending = asyncio.create_task(send(INPUTS[name], port, progress, token))
-    try:
-        while not progress.sent and not sending.done():
-            await anyio.sleep(0.01)
+    async with sending(INPUTS[name], port, token) as progress:
         with anyio.move_on_after(TO_THE_END if name == ACTOR_CALL else LONGEST):
             await anyio.sleep(SHORTEST)
             while not progress.outcomes:
                 await anyio.sleep(0.01)
-    finally:
-        sending.cancel()
-        await asyncio.wait([sending])
-    assert sending.cancelled(), sending.exception()
     return progress
 
 
