@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, OrderedDict, deque
+from dataclasses import replace
 from itertools import count
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Self
 
@@ -29,7 +31,8 @@ from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.actors.wire_message import WireMessage, writer_for
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
-from orbit_net.client import Channel
+from orbit_net._rpc.http2.keepalive import PacedKeepalive
+from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import (
     ConfigurationError,
     ConnectError,
@@ -168,6 +171,10 @@ class InFlight:
     def queued(self) -> int:
         """The number of requests that wait to be sent."""
         return len(self._queue)
+
+    def latest_deadline(self) -> float:
+        """Return the latest deadline of the requests in flight."""
+        return max((pending.until for pending in self._flying.values()), default=-inf)
 
     def has_room(self, size: int) -> bool:
         """Return whether a request of ``size`` bytes fits."""
@@ -460,13 +467,19 @@ class Link(Openable):
         end: tuple[OrbitError, bool] = ConnectError(f"no link to {self._name}"), False
         with anyio.CancelScope() as scope:
             try:
-                async with Channel(self.target, settings=self.settings.channel_settings(), **self._options) as channel:
+                async with Channel(self.target, settings=self._channel_settings(), **self._options) as channel:
                     channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
                     end = await self._one_stream(channel)
                     scope.cancel()  # a peer that does not read must not delay the next connection
             except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
                 end = contained(error, self._name, _log), False
         return end
+
+    def _channel_settings(self) -> ChannelSettings:
+        """Return settings under which an actor that holds its node's event loop keeps its callers' whole timeout."""
+        settings = self.settings.channel_settings()
+        assert isinstance(settings.keepalive, PacedKeepalive)
+        return replace(settings, keepalive=replace(settings.keepalive, awaited_until=self._in_flight.latest_deadline))
 
     async def _one_stream(self, channel: Channel) -> tuple[OrbitError, bool]:
         timeout = self.settings.connect_timeout

@@ -17,6 +17,7 @@ from orbit_net._base.validation import (
     settle,
     wholes,
 )
+from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.security import tls_of
 
@@ -92,7 +93,7 @@ class LinkSettings:
             not identified itself gets arguments by position.
         greetings: Handshake modes for individual nodes.
         greeting_wait: How long "tried" waits for the handshake after the response headers.
-        channel: Settings of the underlying channels.
+        channel: Settings of the underlying channels. Without a ``keepalive``, that of ``TransportConfig()`` applies.
     """
 
     timeout: Seconds = seconds(30.0)
@@ -121,7 +122,8 @@ class LinkSettings:
     def channel_settings(self) -> ChannelSettings:
         """Return this object's gRPC channel settings, with a receive limit that fits the largest actor response."""
         least = self.max_message + _OVERHEAD
-        return replace(self.channel, max_receive_message=max(self.channel.max_receive_message, least))
+        channel = noticing_silence(self.channel, PeerKind.NODE)
+        return replace(channel, max_receive_message=max(channel.max_receive_message, least))
 
 
 def secured(

@@ -20,6 +20,7 @@ from orbit_net._cluster.home_record import Record
 from orbit_net._cluster.homes.core import MEMORY, HomesCore, names, shards_of
 from orbit_net._cluster.homes.encoding import view_from_proto, view_to_proto
 from orbit_net._cluster.homes.store import RecordStore
+from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.custody import Custody
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.client import ChannelSettings
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.homes.core import View
     from orbit_net._cluster.wal import RecordLog
-    from orbit_net.client import Channel
+    from orbit_net.client import Channel, TransportConfig
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.security import ClusterSecurity
     from orbit_net.transactions import TransactionId, TransactionNode
@@ -80,6 +81,7 @@ class HomeDirectory:
         joins: bool,
         folder: str | PathLike[str] | None,
         security: ClusterSecurity | None,
+        transport: TransportConfig | None = None,
     ) -> None:
         self.node_id = node
         self._peers = peers
@@ -89,7 +91,7 @@ class HomeDirectory:
         self.verified = False
         self._addresses = addresses
         self._store = None if folder is None else RecordStore(Path(folder))
-        settings = ChannelSettings()
+        settings = noticing_silence(ChannelSettings(), PeerKind.NODE, transport)
         if security is not None:
             settings = security.introduced(node, settings)
         self.channels = ChannelFactory(settings=settings, tls=None if security is None else security.tls)

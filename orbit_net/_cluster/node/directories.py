@@ -12,6 +12,7 @@ import anyio
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.directory.etcd.settings import LocalFirst
+from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net.directory import EtcdSettings, StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeStatus
@@ -204,6 +205,7 @@ def etcd_arguments(config: NodeConfig, address: str) -> dict[str, Any]:
     """Return the arguments of a client of etcd, or of the key space on this node (``address``) and then its peers."""
     settings, security = config.directory, config.security
     etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
+    etcd = replace(etcd, channel=noticing_silence(etcd.channel, PeerKind.ETCD, config.transport))
     if settings.kind == "raft":
         others = [other for name, other in config.peers.items() if name != config.node.name]
         endpoints = LocalFirst((address, *others))

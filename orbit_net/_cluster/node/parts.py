@@ -10,7 +10,9 @@ from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, 
 from orbit_net._cluster.node.members import Members
 from orbit_net._cluster.node.state import NodeStore
 from orbit_net._cluster.node.unhosted import UnhostedTypes
+from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._rpc.transport.address import TcpAddress
+from orbit_net.client import ChannelSettings
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import ConfigurationError
 from orbit_net.messaging import ActorNode, LinkSettings
@@ -66,7 +68,11 @@ def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeP
             else "it is disabled: set node.raft = true"
         )
         raise ConfigurationError(f"a custom state machine needs Raft, but {reason}")
-    links = LinkSettings(timeout=config.transport.request_timeout, connect_timeout=config.transport.connect_timeout)
+    links = LinkSettings(
+        timeout=config.transport.request_timeout,
+        connect_timeout=config.transport.connect_timeout,
+        channel=noticing_silence(ChannelSettings(), PeerKind.NODE, config.transport),
+    )
     members, store = Members(config), NodeStore(config)
     actors = ActorNode(
         config.node_id, directory, settings=links, actors=config.actors, security=config.security, store=store.store

@@ -15,6 +15,7 @@ from orbit_net._cluster.node.directories import etcd_arguments
 from orbit_net._cluster.node.sections import MEMORY
 from orbit_net._cluster.node.store_guard import StoreGuard
 from orbit_net._cluster.node.store_record import has_recorded_identity
+from orbit_net._cluster.silence import libpq_keepalive
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
 from orbit_net._cluster.state.memory import MemoryStore
@@ -104,6 +105,7 @@ def _new_backend(config: NodeConfig, address: Callable[[], Awaitable[str]] | Non
         database = PostgresSettings.load(settings.postgres, os.environ, settings.password)
     except ConfigurationError as error:
         raise ConfigurationError(f"the settings of state.postgres are invalid: {error}") from None
+    database = replace(database, parameters={**libpq_keepalive(config.transport), **database.parameters})
     return postgres_backend(database, config.node.namespace, connections=settings.connections, timeout=settings.timeout)
 
 

@@ -19,6 +19,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
+from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.client import TransportConfig
 from orbit_net.errors import ConfigurationError, NodeNotFound, OrbitError
@@ -100,7 +101,7 @@ class GrpcRaftTransport(Openable):
         connect_timeout = given[0] if connect_timeout is None else connect_timeout
         request_timeout = given[1] if request_timeout is None else request_timeout
         self._settings = replace(
-            (config or TransportConfig()).channel_settings(),
+            noticing_silence((config or TransportConfig()).channel_settings(), PeerKind.NODE),
             connect_timeout=duration("GrpcRaftTransport.connect_timeout", connect_timeout),
         )
         self._interceptors = interceptors

@@ -16,6 +16,7 @@ from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.directory.lookup import Lookup
+from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.batch_client import ExchangePool
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._rpc.client.balancer.config import Balancing
-    from orbit_net.client import OutgoingCall, PoolStats, RetryPolicy, TlsConfig
+    from orbit_net.client import ChannelSettings, OutgoingCall, PoolStats, RetryPolicy, TlsConfig
     from orbit_net.directory import NodeResolver
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import AddressableReference, NodeId
@@ -59,6 +60,13 @@ _BREAKER = BreakerPolicy(isolation=1.0)
 """No other node can take a participant's place, so a restarted node has to be noticed soon."""
 
 _log = logging.getLogger("orbit_net.transactions")
+
+
+class _NodePool(ConnectionPool):
+    """A pool whose peers are nodes."""
+
+    def _channel_settings(self) -> ChannelSettings:
+        return noticing_silence(super()._channel_settings(), PeerKind.NODE)
 
 
 @set_module("orbit_net.transactions")
@@ -108,7 +116,7 @@ class GrpcTransactionMessageSender(Openable):
         self.resolver = resolver
         self._lookup = Lookup(resolver)
         self._own_pool = pool is None
-        self.pool = pool or ConnectionPool(
+        self.pool = pool or _NodePool(
             config,
             breaker=_BREAKER,
             balancing=balancing,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
@@ -54,6 +54,21 @@ class KeepaliveSettings:
     def interval(self) -> float:
         """Seconds of silence before a PING: ``time``, but at least 10; infinite when keepalive is off."""
         return _NEVER if self.time is None else max(self.time, LEAST_TIME)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PacedKeepalive(KeepaliveSettings):
+    """The keepalive of a client that knows its server's enforcement policy, and the deadlines of its own requests.
+
+    Args:
+        time_without_data: The least silence before a PING if the server has sent no data since the previous one. Only
+            such a PING can count as too early.
+        awaited_until: Returns the latest deadline of the requests that have been sent. While the server's host still
+            acknowledges, the server may be only busy, so a PING that times out closes nothing before that deadline.
+    """
+
+    time_without_data: float = 0.0
+    awaited_until: Callable[[], float] | None = field(default=None, repr=False, compare=False)
 
 
 @set_module("orbit_net.server")
@@ -130,6 +145,38 @@ class Keepalive:
             return KeepaliveAction.CLOSE
         self._ping_sent_at = now
         return KeepaliveAction.PING
+
+
+class KeepalivePacer:
+    """Applies a :class:`PacedKeepalive` to a :class:`Keepalive`, by changing its interval and timeout."""
+
+    __slots__ = ("_is_extended", "_keepalive", "_pinged_at", "_settings", "_timeout")
+
+    def __init__(self, keepalive: Keepalive, settings: PacedKeepalive) -> None:
+        self._keepalive = keepalive
+        self._settings = settings
+        self._timeout = keepalive.timeout
+        self._pinged_at = -_NEVER
+        self._is_extended = False
+
+    def act(self, now: float, last_read: float, *, calls: bool, data_at: float, is_host_up: bool) -> KeepaliveAction:
+        """Like :meth:`Keepalive.act`. ``data_at`` is when the server last sent data."""
+        keepalive, settings = self._keepalive, self._settings
+        is_first = data_at >= self._pinged_at
+        keepalive.interval = settings.interval if is_first else max(settings.interval, settings.time_without_data)
+        if not is_host_up:
+            keepalive.timeout = self._timeout
+        action = keepalive.act(now, last_read, calls=calls)
+        if action is KeepaliveAction.PING:
+            self._pinged_at, self._is_extended = now, False
+            keepalive.timeout = self._timeout
+        elif action is KeepaliveAction.CLOSE and is_host_up and settings.awaited_until and not self._is_extended:
+            # Only once for each PING: the host may be a proxy whose server is gone, and callers keep coming.
+            self._is_extended = True
+            if (until := settings.awaited_until()) > now:
+                keepalive.timeout = until - self._pinged_at
+                return KeepaliveAction.NOTHING
+        return action
 
 
 _WITHOUT_CALLS: Final = 7_200.0

@@ -15,7 +15,7 @@ import anyio.lowlevel
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
-from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepaliveSettings
+from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, KeepaliveSettings, PacedKeepalive
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts, PeerTimeoutSettings
 from orbit_net._rpc.http2.receipts import confirm_reading
 
@@ -95,6 +95,8 @@ class ConnectionTimers:
         self._connection = connection
         self._wire = wire
         self._keepalive = Keepalive(keepalive.interval, keepalive.timeout, without_calls=without_calls)
+        self._ping_interval = keepalive.interval
+        self._pacer = KeepalivePacer(self._keepalive, keepalive) if isinstance(keepalive, PacedKeepalive) else None
         self._age = ConnectionAge(settings.life, born=born, chance=chance)
         self._peer_timeouts = PeerTimeouts(wire, settings.patience, born=born, budget=stalls)
         self.delivery = delivery
@@ -247,7 +249,7 @@ class ConnectionTimers:
         poll = max(_MIN_POLL, min(now - self._transfer_at, self._user_timeout) / 2)
         return min(
             # A call that starts now needs a ping one keepalive interval later.
-            _NEVER if self.dormant else min(self._peer_timeouts.due(now), now + min(poll, self._keepalive.interval)),
+            _NEVER if self.dormant else min(self._peer_timeouts.due(now), now + min(poll, self._ping_interval)),
             self._keepalive.due(self._alive_at, calls=calls),
             # With open calls, the idle time starts now at the earliest.
             self._age.due(now if self._idle_since is None else self._idle_since),
@@ -260,7 +262,13 @@ class ConnectionTimers:
 
     def _keep_alive(self, now: float, *, calls: bool) -> None:
         keepalive = self._keepalive
-        match keepalive.act(now, self._alive_at, calls=calls):
+        if self._pacer is None:
+            action = keepalive.act(now, self._alive_at, calls=calls)
+        else:
+            is_host_up = self.delivery.is_tcp and self.delivery.is_reachable
+            data_at = self._wire.guard.data_at
+            action = self._pacer.act(now, self._alive_at, calls=calls, data_at=data_at, is_host_up=is_host_up)
+        match action:
             case KeepaliveAction.PING:
                 self._wire.ping(_KEEPALIVE_PING)
                 self._wire.counters.keepalives += 1

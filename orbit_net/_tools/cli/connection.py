@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.metadata import Deadline
 
+from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
 from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig, WebProtocol
@@ -85,8 +86,10 @@ class ConnectionOptions:
             raise CommandError(f"the header {name!r} is binary, and {value!r} is not base64", 2) from None
 
 
-def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channel:
+def open_channel(target: str, options: ConnectionOptions, *, peer: PeerKind | None = None, **more: Any) -> Channel:
     """Return an unopened channel to ``target``. ``more`` is passed to :class:`Channel`.
+
+    With ``peer`` it notices silence as the cluster's own connections do. An unknown server might reject the pings.
 
     Raises :class:`ConfigurationError` for contradictory options and unusable files.
     """
@@ -101,6 +104,8 @@ def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channe
         max_header_list=_MAX_HEADER_LIST,
         authority=options.authority,
     )
+    if peer is not None:
+        settings = noticing_silence(settings, peer)
     protocol: Any = options.protocol
     if protocol != "grpc":  # server reflection is bidirectional
         protocol = WebProtocol(protocol, half_duplex=True)

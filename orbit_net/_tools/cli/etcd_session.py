@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from orbit_net._cluster.silence import PeerKind
 from orbit_net._tools.cli.connection import connect, open_channel
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net.proto.etcdserverpb import MemberListRequest, StatusRequest
@@ -31,7 +32,7 @@ async def any_member(targets: str, connection: ConnectionOptions, **more: Any) -
     """Yield a channel to the first reachable one of ``targets``. Raises :class:`CommandError` if there is none."""
     reasons = []
     for target in filter(None, targets.split(",")):
-        async with open_channel(target, connection, **more) as channel:
+        async with open_channel(target, connection, peer=PeerKind.ETCD, **more) as channel:
             try:
                 await connect(channel)
             except CommandError as error:

@@ -10,6 +10,7 @@ import anyio
 import typer
 from rich.console import Console
 
+from orbit_net._cluster.silence import PeerKind
 from orbit_net._tools.cli.cluster import NodeList
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.overview import Overview, overview
@@ -55,7 +56,7 @@ def watch_of(targets: list[str], connection: ConnectionOptions, interval: float,
     """Return a poller for the cluster. Call it inside the event loop."""
     return ClusterWatch(
         NodeList(targets, anyio.current_time()),
-        partial(open_channel, options=connection),
+        partial(open_channel, options=connection, peer=PeerKind.NODE),
         interval=interval,
         patience=patience,
         metadata=connection.for_calls().get("metadata"),

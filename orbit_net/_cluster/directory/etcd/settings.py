@@ -33,7 +33,7 @@ class EtcdSettings:
         try_timeout: Limit for one attempt on one endpoint.
         pause: Delay after all endpoints have failed.
         max_cached: Maximum actors in the owner cache.
-        channel: Settings of the channels to etcd.
+        channel: Settings of the channels to etcd. Without a ``keepalive``, that of ``TransportConfig()`` applies.
     """
 
     prefix: str = "/orbit"

@@ -119,7 +119,7 @@ class RaftFeature(Feature):
             is_needed = parts.store.is_needed or keys.versions.get(state.format) is not None
             return not is_needed or operators.is_operator(peer)
 
-        server = KeyspaceServer(self.raft, keys, addresses=dict(parts.members.peers))
+        server = KeyspaceServer(self.raft, keys, addresses=dict(parts.members.peers), transport=parts.config.transport)
         server._guard.restrict(state.root, may_access_state)  # noqa: SLF001 - not public
         if parts.config.directory.protected:
             server._guard.protection = _new_protection(parts, keys, operators)  # noqa: SLF001 - not public

@@ -56,6 +56,7 @@ class TransactionFeature(Feature):
             joins=config.node.joins,
             folder=config.folder,
             security=security,
+            transport=config.transport,
         )
         self.node = TransactionNode(
             parts.node_id,

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net._rpc.client.channel import Channel
     from orbit_net._rpc.client.interceptors import OutgoingCall
+    from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.transport.connection import Connection
@@ -135,7 +136,7 @@ class ConnectionPool(Openable):
             "interceptors": interceptors,
             "connector": connector,
             "codec": codec,
-            "settings": replace(self.config.channel_settings(), authenticate=authenticate),
+            "settings": replace(self._channel_settings(), authenticate=authenticate),
             "service_config": self.config.service_config(),
             "proxy": proxy,
             "random": random,
@@ -155,6 +156,9 @@ class ConnectionPool(Openable):
             make_channel=lambda target: self._channels.make(target),
             is_closed=lambda: self.closed,
         )
+
+    def _channel_settings(self) -> ChannelSettings:
+        return self.config.channel_settings()
 
     async def open(self) -> Self:
         """Open the pool and start its background tasks. Connections are opened on demand."""

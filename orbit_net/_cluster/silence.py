@@ -1,0 +1,84 @@
+"""The one rule by which the cluster layer's connections notice a peer that vanished without closing them.
+
+The rule follows ``keep_alive_interval``, ``keep_alive_timeout`` and ``tcp_keepalive`` of a ``TransportConfig``. A
+connection is closed, so that its next use resolves the name and connects again, if
+
+- the peer's host acknowledges none of the data that is under way for the timeout (TCP_USER_TIMEOUT, on Linux), or
+- nothing arrives for the interval, and then nothing for the timeout after a PING, or
+- the peer's host does not acknowledge TCP's keepalive probes.
+
+A transfer that advances is never silent. A server counts early PINGs until it next sends data, and ends the connection
+at the third (gRFC A8). So the first PING after data follows the configured interval, however short, and further ones
+keep the distance that the peer requires by default.
+
+docs/reference/nodes.md lists the connections, and tests/cluster/node/test_silence.py keeps that list complete.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from enum import Enum
+from math import ceil
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._rpc.client.pool.config import TransportConfig
+from orbit_net._rpc.http2.keepalive import LEAST_TIME_OF_PINGS, KeepaliveSettings, PacedKeepalive
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.client.settings import ChannelSettings
+
+_MARGIN: Final = 1.5
+"""The factor on a server's minimum interval, so that a PING after a delayed one is not early."""
+_UNSET: Final = KeepaliveSettings()
+_PROBES: Final = 4
+"""TCP keepalive probes that PostgreSQL may miss, so that a few lost packets close nothing."""
+_MAX_PROBE_TIME: Final = 32_767
+"""The most seconds that Linux accepts for the times of TCP keepalive."""
+
+
+class PeerKind(Enum):
+    """The kinds of gRPC servers. The value is the minimum interval between PINGs that they enforce by default."""
+
+    NODE = 20.0
+    """A server of any of Orbit's services. Orbit-RS has no minimum."""
+    ETCD = LEAST_TIME_OF_PINGS
+    """A server of etcd's API, which may be a plain ``Server``. Neither it nor etcd permits PINGs without a call."""
+
+
+def keepalive_for(peer: PeerKind, transport: TransportConfig | None = None) -> KeepaliveSettings:
+    """Return the keepalive of connections to ``peer``."""
+    configured = (transport or TransportConfig()).channel_settings().keepalive
+    return _paced(replace(configured, permit_without_calls=peer is PeerKind.NODE), peer)
+
+
+def noticing_silence(
+    settings: ChannelSettings, peer: PeerKind, transport: TransportConfig | None = None
+) -> ChannelSettings:
+    """Return ``settings`` under the rule. A keepalive that they already have keeps its times, and is only paced."""
+    given = settings.keepalive
+    return replace(settings, keepalive=keepalive_for(peer, transport) if given == _UNSET else _paced(given, peer))
+
+
+def _paced(given: KeepaliveSettings, peer: PeerKind) -> PacedKeepalive:
+    return PacedKeepalive(
+        time=given.time,
+        timeout=given.timeout,
+        permit_without_calls=given.permit_without_calls and peer is PeerKind.NODE,
+        tcp_time=given.tcp_time,
+        time_without_data=peer.value * _MARGIN,
+    )
+
+
+def libpq_keepalive(transport: TransportConfig) -> dict[str, str]:
+    """Return the rule as libpq's parameters. PostgreSQL has no PING, so TCP's probes stand in for it.
+
+    There is no ``tcp_user_timeout``: every request has a timeout, and Linux would also drop a server that reads slowly.
+    """
+    keepalive = keepalive_for(PeerKind.NODE, transport)
+    if keepalive.time is None:
+        return {}
+    return {
+        "keepalives_idle": str(min(ceil(keepalive.time), _MAX_PROBE_TIME)),
+        "keepalives_interval": str(min(ceil(keepalive.timeout / _PROBES), _MAX_PROBE_TIME)),
+        "keepalives_count": str(_PROBES),
+    }
