@@ -6,12 +6,13 @@ import argparse
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import anyio
 from clusters.etcd import find_etcd
 
-from chaos import actors, network, raft, transactions, wallet_outages, wallet_overload, wallets
+from chaos import actors, network, raft, silence, transactions, wallet_outages, wallet_overload, wallets
 from chaos.scenario import Outcome, Trial
 from support.postgres_server import missing_postgres
 
@@ -28,6 +29,14 @@ def no_etcd() -> str | None:
 
 
 ACTORS = (network.missing, no_etcd)
+SILENCE = (network.missing, no_etcd, missing_postgres)
+ISOLATED: dict[str, tuple[Scenario, Sequence[Need]]] = {
+    "silence-keyspace": (silence.on_keyspace, (network.missing,)),
+    "silence-keyspace-short": (silence.briefly_on_keyspace, (network.missing,)),
+    "silence-etcd": (silence.on_etcd, SILENCE),
+    "silence-etcd-short": (silence.briefly_on_etcd, SILENCE),
+}
+"""The scenarios that move their process into namespaces. Each run gets a process, and several can run at once."""
 SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "etcd-away": (actors.etcd_away, ACTORS),
     "node-cut-off": (actors.node_cut_off, ACTORS),
@@ -51,6 +60,7 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "wallets-overload-postgres": (wallet_overload.on_postgres, (missing_postgres,)),
     "wallets-outages": (wallet_outages.overlapping, (missing_postgres,)),
     "wallets-outages-short": (wallet_outages.each_once, (missing_postgres,)),
+    **ISOLATED,
 }
 
 
@@ -60,26 +70,35 @@ def main() -> int:
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)} (all)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--loop", choices=("asyncio", "trio"), action="append", help="only this event loop")
+    parser.add_argument("--fault", choices=silence.FAULTS, action="append", help="only this fault, in silence-*")
+    parser.add_argument("--jobs", type=int, default=1, help="concurrent runs of silence-*")
     options = parser.parse_args()
     if unknown := set(options.scenarios) - SCENARIOS.keys():
         parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {', '.join(SCENARIOS)}")
-    good = True
+    good, isolated = True, []
     for name in options.scenarios or SCENARIOS:
         scenario, needs = SCENARIOS[name]
         if missing := [lack for need in needs if (lack := need())]:
             print(f"{name}: skipped, missing {' and '.join(missing)}", flush=True)
             continue
         for backend in options.loop or ("asyncio", "trio"):
-            good = run(name, scenario, backend, options.seed) and good
+            if name in ISOLATED:
+                isolated.append((name, scenario, backend, options.seed, tuple(options.fault or ())))
+            else:
+                good = run(name, scenario, backend, options.seed) and good
+    if isolated:
+        with ProcessPoolExecutor(options.jobs, max_tasks_per_child=1) as pool:
+            runs = [pool.submit(run, *arguments) for arguments in isolated]
+        good = all(one.result() for one in runs) and good
     return 0 if good else 1
 
 
-def run(name: str, scenario: Scenario, backend: str, seed: int) -> bool:
+def run(name: str, scenario: Scenario, backend: str, seed: int, faults: tuple[str, ...] = ()) -> bool:
     """Run one scenario, print its result, and return whether it passed."""
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="orbit-chaos-", ignore_cleanup_errors=True) as directory:
         try:
-            outcome = anyio.run(scenario, Trial(backend, Path(directory), seed), backend=backend)
+            outcome = anyio.run(scenario, Trial(backend, Path(directory), seed, faults), backend=backend)
         except Exception as error:  # noqa: BLE001 - what breaks down or hangs is wrong, and the others go on
             outcome = Outcome("broke off", [_told(error)])
     took, wrong = time.monotonic() - began, outcome.wrong

@@ -16,11 +16,12 @@ HANG: Final = 60.0
 
 @dataclass(frozen=True)
 class Trial:
-    """The event loop, folder and seed of one run."""
+    """The event loop, folder and seed of one run, and the ``faults`` that the user has selected, if any."""
 
     backend: str
     directory: Path
     seed: int
+    faults: tuple[str, ...] = ()
 
     @property
     def random(self) -> random.Random:

@@ -1,5 +1,6 @@
 """The nodes' program in the wallet scenarios: durable wallets that list the operations applied to them."""
 
+import os
 import time
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -64,6 +65,10 @@ class Wallet(Actor[Purse]):
         if self.state.balance < 0:
             raise InvocationFailed(INSUFFICIENT)
         return len(self.state.entries) - 1
+
+    async def process(self) -> int:
+        """Return the ID of the process that hosts the wallet."""
+        return os.getpid()
 
     async def read(self) -> Purse:
         return self.state

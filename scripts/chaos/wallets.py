@@ -45,6 +45,10 @@ _UNCHANGED: Final = (InvocationFailed, TransactionAborted, Overloaded, SaveFaile
 class Callers:
     """Calls wallets with idempotency keys, and keeps the ledger."""
 
+    patience = HANG
+    """Seconds for which an operation is retried."""
+    retry_pause = 0.1
+
     def __init__(self, client: ClusterClient, numbers: random.Random, wallets: int) -> None:
         self.wallets = wallets
         self.operations: list[Operation] = []
@@ -107,7 +111,7 @@ class Callers:
 
     async def _retried(self, call: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
         """Repeat a call until the method itself returns or raises."""
-        deadline = anyio.current_time() + HANG
+        deadline = anyio.current_time() + self.patience
         while True:
             try:
                 return await call(*arguments)
@@ -115,7 +119,7 @@ class Callers:
                 if INSUFFICIENT in str(error) or anyio.current_time() > deadline:
                     raise
             self.retries += 1
-            await anyio.sleep(0.1)
+            await anyio.sleep(self.retry_pause)
 
     async def repeat(self, operation: Operation) -> None:
         """Call an acknowledged operation again, which must only return its first result."""
@@ -266,11 +270,16 @@ async def run_load(
                 # are pending have to activate their wallets.
                 callers.stopping = True
                 await nodes.restart_everything()
-            acknowledged = [one for one in callers.operations if one.outcome == "acknowledged"]
-            await _for_each(callers.repeat, draw.sample(acknowledged, 100))
-            purses = await _read_at_rest(callers)
-        wrong = [*callers.wrong, *discrepancies(callers.operations, purses)]
-        wrong += [f"node {name} logged a traceback" for name in nodes.names if "Traceback" in nodes.log(name)]
+            return await audit(callers, nodes, draw)
+
+
+async def audit(callers: Callers, nodes: Deployment, draw: random.Random) -> Outcome:
+    """Repeat some acknowledged operations, and compare the wallets with the ledger. The callers must have stopped."""
+    acknowledged = [one for one in callers.operations if one.outcome == "acknowledged"]
+    await _for_each(callers.repeat, draw.sample(acknowledged, min(100, len(acknowledged))))
+    purses = await _read_at_rest(callers)
+    wrong = [*callers.wrong, *discrepancies(callers.operations, purses)]
+    wrong += [f"node {name} logged a traceback" for name in nodes.names if "Traceback" in nodes.log(name)]
     outcomes = Counter(one.outcome for one in callers.operations)
     reminders = sum(entry.kind == "scheduled" for purse in purses.values() for entry in purse.entries)
     done = ", ".join(f"{outcomes[name]:,} {name}" for name in ("acknowledged", "rejected", "unknown"))

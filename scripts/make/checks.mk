@@ -38,7 +38,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	tests/cluster/wal/test_files.py $(addprefix tests/rpc/transport/test_,socket_stream.py loss.py tls.py) \
 	-k 'not (600 and trio or every_module)'
 
-.PHONY: test-all slow upgrade floods costs mutants wallets threads eager pure interop grpcio-pure grpcio conformance \
+.PHONY: test-all slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio conformance \
 	connect-conformance web-clients web-channel windows
 
 ## Longer checks (SHORT=1 shortens them as in CI):
@@ -83,6 +83,11 @@ sim-%: .venv-full/installed ## simulate raft (STEPS=n), tx or actors (RUNS=n) un
 wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on each state store and both loops: SEED=n
 	$(BIN)/python scripts/chaos --seed $(SEED) $(call pick,--loop trio) \
 		$(addprefix wallets-,sqlite keyspace $(call pick,outages-short,etcd postgres failover outages overload overload-postgres))
+
+# The runs mostly wait, so two run at a time.
+silence: .venv-full/installed ## check the recovery from faults that close no connection, as root on Linux: FAULTS="name…" SEED=n
+	$(BIN)/python scripts/chaos --seed $(SEED) --jobs 2 $(addprefix --fault ,$(FAULTS)) \
+		$(call pick,--loop asyncio silence-keyspace-short silence-etcd-short,silence-keyspace silence-etcd)
 
 # Plain assertions save a tenth of the time; the main interpreter explains a failure better.
 python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t, 3.15 or pypy: TESTS=path
