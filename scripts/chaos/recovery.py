@@ -26,7 +26,7 @@ _STEADY: Final = 1.0
 
 @dataclass
 class _Probe:
-    """Repeats a transaction between two wallets, which needs the directory, links, the store and two-phase commit."""
+    """Repeats a transaction between two wallets, which needs the directory, the links and the store."""
 
     via: str
     payer: int

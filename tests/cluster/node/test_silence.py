@@ -28,6 +28,7 @@ from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.proto.etcdserverpb.services import KvStub
 from orbit_net.server import Server
 from orbit_net.testing import virtual_time
+from orbit_net.transactions import GrpcTransactionMessageSender
 from support.cluster import Ledger
 from support.etcd_server import free_ports
 from support.keyspace_cluster import keyspace_cluster
@@ -116,6 +117,11 @@ async def test_clients_and_watchers_follow_the_default_transport_settings():
     links = connect("a:1", settings=LinkSettings(timeout=5))._node.settings
     [watched] = watch_of(["a:1"], ConnectionOptions(plaintext=True), 1, 1)._channels.values()
     assert links.channel_settings().keepalive == watched.settings.keepalive == keepalive_for(PeerKind.NODE)
+
+
+async def test_two_phase_commit_paces_the_pings_of_its_transport_settings():
+    sender = GrpcTransactionMessageSender(NodeId("a"), StaticNodeResolver([]), config=EAGER)
+    assert sender.pool._channels.make("b:1").settings.keepalive == keepalive_for(PeerKind.NODE, EAGER)
 
 
 def test_keepalive_of_the_user_keeps_its_times():
