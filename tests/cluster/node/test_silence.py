@@ -10,6 +10,7 @@ import anyio
 import pytest
 
 import orbit_net
+from orbit_net._cluster.directory.etcd.settings import LocalFirst
 from orbit_net._cluster.node.state import new_store
 from orbit_net._cluster.silence import PeerKind, keepalive_for, noticing_silence
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, PacedKeepalive
@@ -20,7 +21,7 @@ from orbit_net._tools.cli.status import watch_of
 from orbit_net.actors import Actor, connect, transactional
 from orbit_net.client import ChannelSettings, KeepaliveSettings, TransportConfig
 from orbit_net.directory import EtcdClient, StaticNodeResolver
-from orbit_net.errors import ConnectionLost, OrbitError
+from orbit_net.errors import ConnectionLost, LeaseExpired, OrbitError
 from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.node import NodeConfig, OrbitNode
@@ -289,3 +290,31 @@ async def test_forwarding_works_soon_after_a_partition_that_lost_its_connection_
             pytest.fail("the partition let a request through")
         network.link = None
         assert await seconds_until_success(put) < 7
+
+
+@asynccontextmanager
+async def client_with_two_silent_endpoints():
+    """Yield the client of a node that is cut off from the leader: only its last endpoint responds."""
+    async with keyspace_behind(None) as (_, network):
+        for target in ("own:1", "leader:1"):
+            network.links[target] = SlowLink(0.01, 100)
+            network.links[target].silence()
+        async with EtcdClient(LocalFirst(["own:1", "leader:1", "a:1"]), connector=network.connect) as client:
+            yield client, network
+
+
+async def test_lease_is_renewed_in_time_through_the_only_endpoint_that_responds():
+    async with client_with_two_silent_endpoints() as (client, network):
+        async with EtcdClient(["a:1"], connector=network.connect) as direct:
+            lease = await direct.grant(10)
+        await client.keep_alive(lease, timeout=10 / 3)
+        with pytest.raises(LeaseExpired):
+            await client.keep_alive(lease + 1, timeout=10 / 3)
+
+
+async def test_failed_failback_returns_to_the_endpoint_that_worked():
+    async with client_with_two_silent_endpoints() as (client, _):
+        await client.range(b"key")
+        began = anyio.current_time()
+        await client.range(b"key")
+        assert anyio.current_time() - began == pytest.approx(client.settings.try_timeout, abs=0.5)
