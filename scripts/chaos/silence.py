@@ -225,7 +225,8 @@ async def _run(trial: Trial, usual: Sequence[str], outage: float, *, has_servers
                     print(f"  {nodes.directory}, {trial.backend}, {name}: {line}", flush=True)
                 probing.cancel_scope.cancel()
             callers.stopping = True
-        await nodes.restart_everything()  # so that what is read comes from the store
+        if outage > _BRIEF:  # starting processes is much of a short run's CPU time
+            await nodes.restart_everything()  # so that what is read comes from the store
         return await audit(callers, nodes, faults.random)
 
 
