@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
@@ -48,8 +48,10 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.wire_message import WireMessage
     from orbit_net._cluster.directory.lookup import Lookup
     from orbit_net.model import NodeId
-    from orbit_net.proto.orbit.shared import MessageProto
+    from orbit_net.proto.orbit.shared import MessageProto, ReachQueryProto, ReachReportProto
     from orbit_net.server import ServerStream
+
+    ReportReach = Callable[[ServerStream[Any, Any], NodeId, ReachQueryProto], ReachReportProto | None]
 
 
 Invoke = Callable[[InvocationRequestProto], Awaitable[str]]
@@ -227,6 +229,8 @@ class NodeService(OrbitConnectionService):
         self._deadlocks = deadlocks
         self._routes = True
         self._ended = Signal()
+        self.report_reach: ReportReach | None = None
+        """Responds to a member's reachability query, and returns None for any other caller."""
 
     async def get_connection_info(self, request: ConnectionInfoRequestProto) -> ConnectionInfoResponseProto:
         """Return this node's ID and status and what else a peer requests; record the status that a peer announces."""
@@ -237,6 +241,12 @@ class NodeService(OrbitConnectionService):
             activating = list(map(AddressableReferenceConverter.from_proto, request.activating))
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from None
+        if request.reach is not None and source is not None and self.report_reach is not None:
+            # It has its own list of members, which includes those without a lease.
+            report = self.report_reach(call, source, request.reach)
+            if report is not None:
+                own, status = NodeIdConverter.to_proto(self._node_id), NodeStatusConverter.to_proto(self._status())
+                return ConnectionInfoResponseProto(node_id=own, status=status, reach=report)
         is_member = check_claim(self._gate, call, source)
         if announced is not None and check_claim(self._gate, call, announced[0]):  # ignore those of clients
             await self._on_announcement(*announced)

@@ -137,6 +137,8 @@ class InvocationRouter:
         """The pending lookups, by actor."""
         self.withdrawn: frozenset[str] = frozenset()
         """The actor types that this node leaves to its peers, because it cannot use its state store."""
+        self.unreachable: frozenset[str] = frozenset()
+        """The actor types that this node leaves to its peers, because they cannot connect to it."""
         self._node_id = node_id
         self._lookup = directory
         self._links = links
@@ -155,6 +157,7 @@ class InvocationRouter:
             self.status is NodeStatus.ACTIVE
             and not self._actors.full
             and reference.addressable_type not in self.withdrawn
+            and reference.addressable_type not in self.unreachable
             and self._lookup.has_room(len(self._actors))
         )
 
@@ -165,6 +168,8 @@ class InvocationRouter:
     def _rejection_reason(self, reference: AddressableReference) -> str:
         if self.status is not NodeStatus.ACTIVE:
             why = "is shutting down"
+        elif reference.addressable_type in self.unreachable:
+            why = "cannot be reached by its peers"
         else:
             why = "cannot use its state store" if reference.addressable_type in self.withdrawn else "is at capacity"
         return f"the node {self._node_id} {why}, and no other node accepts the actor"

@@ -70,6 +70,9 @@ class ActorParts:
     router: InvocationRouter
     local: LocalActors
     new_registry: Callable[[], Registry]
+    service: NodeService
+    abandon_link: Callable[[NodeId], None]
+    """Closes the link to a peer as if that had failed."""
     registry: Registry | None = None
     checks_schemas: bool = True
     """False if the store works only once the node is listening, so that its owner makes the check."""
@@ -173,7 +176,7 @@ class ActorNode(Openable):
         self._invoker = Invoker(
             node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
-        self._parts = ActorParts(self._router, local, self._new_registry)
+        self._parts = ActorParts(self._router, local, self._new_registry, self._service, self._abandon_link)
         local.host_typed = lambda *given: self._parts.durable().register(*given)
         local.reentrant = self._invoker.reentrant
         self._unsubscribe: Callable[[], None] | None = None
@@ -370,17 +373,21 @@ class ActorNode(Openable):
                 self.actors.deactivate_all()
             return
         if status is NodeStatus.STOPPED:
-            has_failed = node_id not in self._draining_peers
-            if has_failed:
-                self._router.discard_trails(node_id)
-                self._invoker.release_lines(node_id)
-            self._links.retire(node_id, has_failed=has_failed)
+            if node_id in self._draining_peers:
+                self._links.retire(node_id)
+            else:
+                self._abandon_link(node_id)
         if status is NodeStatus.DRAINING:
             self._draining_peers.add(node_id)
         else:
             self._draining_peers.discard(node_id)
         self._departures.see(node_id, status)
         self._handover.node_changed(node_id, status)
+
+    def _abandon_link(self, node_id: NodeId) -> None:
+        self._router.discard_trails(node_id)
+        self._invoker.release_lines(node_id)
+        self._links.retire(node_id, has_failed=True)
 
     async def _release(self, reference: AddressableReference) -> None:
         await self._lookup.release(reference)

@@ -11,6 +11,7 @@ import anyio
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.directory.etcd.resolver import release_unclaimed
 from orbit_net._cluster.directory.etcd.settings import LocalFirst
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net.directory import EtcdSettings, StaticNodeResolver
@@ -80,6 +81,8 @@ class JoinedDirectory:
         self._release_timeout = inf
         self._changes: dict[object, tuple[NodeChange, Callable[[], None]]] = {}
         self._types: tuple[str, ...] = ()
+        self._hosted: tuple[str, ...] = ()
+        self._withheld: Collection[str] = ()
         self._reason = "the node has not joined the directory yet"
 
     def __getattr__(self, name: str) -> Any:
@@ -112,8 +115,14 @@ class JoinedDirectory:
 
     def host(self, types: Collection[str]) -> None:
         """Set this node's actor types. Lookups wait until :meth:`publish_types` has registered them."""
-        self._types = tuple(types)
+        self._hosted = tuple(types)
+        self._types = tuple(name for name in types if name not in self._withheld)
         self._changed.set()
+
+    def withhold(self, types: Collection[str]) -> None:
+        """Leave these types out of those given to :meth:`host`. :meth:`publish_types` must follow."""
+        self._withheld = types
+        self.host(self._hosted)
 
     async def publish_types(self) -> None:
         """Register changed actor types in the directory, if the node has joined."""
@@ -182,6 +191,11 @@ class JoinedDirectory:
         if self._joined:
             with anyio.move_on_after(self._release_timeout):
                 await self._resolver.release(reference)
+
+    async def release_unclaimed(self) -> None:
+        """Release the actors that are assigned to this node, but do not run here. Raises :class:`OrbitError`."""
+        if self._joined:
+            await release_unclaimed(self._resolver)
 
     async def set_status(self, status: NodeStatus) -> None:
         """Publish this node's status.

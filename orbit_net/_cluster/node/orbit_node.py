@@ -24,6 +24,7 @@ from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
 from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
+from orbit_net._cluster.node.reach.monitor import ReachMonitor
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net._cluster.node.rebalancer import rebalance
 from orbit_net._cluster.node.report import LinkStates
@@ -133,6 +134,8 @@ class OrbitNode(Openable):
         channelz = ChannelzRegistry()
         self._standby = Standby(parts, self._operators, channelz)
         parts.features.append(self._standby)
+        if not isinstance(parts.directory, PeerDirectory):
+            parts.features.append(ReachMonitor(parts, parts.directory, self._readiness, self._refused_connections))
         if (interceptors or authenticate is not None) and isinstance(interceptors, list | tuple):  # else Server raises
             interceptors = [ClientGate(parts, authenticate), *interceptors]
         self._authenticates = authenticate is not None
@@ -173,6 +176,9 @@ class OrbitNode(Openable):
         return Server(
             served, settings=server_settings(config), tls=tls, interceptors=interceptors, web=config.web or False
         )
+
+    def _refused_connections(self) -> int:
+        return self.server._acceptor.admission.refused  # noqa: SLF001 - not public
 
     async def _load_transactions(self) -> TransactionFeature:
         return await self._standby.load()

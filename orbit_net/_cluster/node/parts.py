@@ -6,8 +6,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._cluster.directory.etcd.resolver import prefer_hosts
 from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
 from orbit_net._cluster.node.members import Members
+from orbit_net._cluster.node.reach.state import ReachState
 from orbit_net._cluster.node.state import NodeStore
 from orbit_net._cluster.node.unhosted import UnhostedTypes
 from orbit_net._cluster.silence import PeerKind, noticing_silence
@@ -45,6 +47,7 @@ class NodeParts:
     unhosted: UnhostedTypes
     metrics: Metrics
     state_machine: Any
+    reach: ReachState
     features: list[Feature] = field(default_factory=list)
 
     @property
@@ -60,7 +63,9 @@ class NodeParts:
 
 def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeParts:
     """Create the components without opening them. Raises :class:`ConfigurationError`."""
-    directory = _new_directory(config, [info_of(config, name, address) for name, address in config.peers.items()])
+    reach = ReachState()
+    peers = [info_of(config, name, address) for name, address in config.peers.items()]
+    directory = _new_directory(config, peers, reach)
     if state_machine is not None and (config.directory.kind == "raft" or not config.has_raft):
         reason = (
             "directory.kind = 'raft' already uses it for the key space"
@@ -80,7 +85,7 @@ def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeP
     unhosted = UnhostedTypes(config, directory, members, store)
     actor_parts = actors._parts  # noqa: SLF001 - not public
     actor_parts.checks_schemas = False
-    return NodeParts(config, directory, members, actors, actor_parts, store, unhosted, metrics, state_machine)
+    return NodeParts(config, directory, members, actors, actor_parts, store, unhosted, metrics, state_machine, reach)
 
 
 def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInfo:
@@ -91,14 +96,16 @@ def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInf
     return NodeInfo(NodeId(name, config.node.namespace), where.host, where.port, NodeCapabilities(tags=tags))
 
 
-def _new_directory(config: NodeConfig, peers: Iterable[NodeInfo]) -> PeerDirectory | JoinedDirectory:
+def _new_directory(config: NodeConfig, peers: Iterable[NodeInfo], reach: ReachState) -> PeerDirectory | JoinedDirectory:
     if config.directory.kind == "static":
         return PeerDirectory(peers, config.node_id)
-    return JoinedDirectory(partial(_new_resolver, config), config.listen)
+    return JoinedDirectory(partial(_new_resolver, config, reach), config.listen)
 
 
-def _new_resolver(config: NodeConfig, address: str) -> EtcdNodeResolver:
-    return EtcdNodeResolver(namespace=config.node.namespace, **etcd_arguments(config, address))
+def _new_resolver(config: NodeConfig, reach: ReachState, address: str) -> EtcdNodeResolver:
+    resolver = EtcdNodeResolver(namespace=config.node.namespace, **etcd_arguments(config, address))
+    prefer_hosts(resolver, reach.preferred)
+    return resolver
 
 
 def server_settings(config: NodeConfig) -> ServerSettings:

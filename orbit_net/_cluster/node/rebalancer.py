@@ -2,7 +2,8 @@
 
 A leased directory keeps an active actor where it is, so a rolling restart would leave the last node empty. Here a node
 deactivates the actors that rendezvous hashing gives to the new peer, and their next calls place them there. It does so
-once per registration of that peer, so actors cannot move back and forth.
+once per registration of that peer, so actors cannot move back and forth. A peer that is unreachable or keeps crashing
+gets its share only when that is over.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ async def rebalance(parts: NodeParts, directory: JoinedDirectory) -> None:
             if info.status is NodeStatus.ACTIVE and info.id != parts.node_id
         }
         new, seen, done = (peers & seen) - done, peers, done & peers
+        new = {one for one in new if not parts.reach.is_avoided(one[0])}
         if new:
             waiting = await _hand_over(parts, {peer for peer, _, _ in new})
             done = done | {one for one in new if one[0] not in waiting}
@@ -84,4 +86,5 @@ async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
 
 
 def _host(parts: NodeParts, reference: AddressableReference) -> NodeId | None:
-    return choose(reference, (info.id for info in parts.directory.nodes if can_host(info, reference)))
+    hosts = [info.id for info in parts.directory.nodes if can_host(info, reference)]
+    return choose(reference, parts.reach.preferred(hosts))

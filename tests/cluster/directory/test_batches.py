@@ -9,6 +9,7 @@ import pytest
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._cluster.directory.etcd.batcher import Batcher
+from orbit_net._cluster.directory.etcd.resolver import release_unclaimed
 from orbit_net._cluster.keyspace.core.request_checks import check_txn
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.directory import EtcdNodeResolver
@@ -227,3 +228,25 @@ async def test_lookups_without_any_host_share_their_requests():
         found = await outcomes(b.resolve_addressable, actors(range(640)))
         assert (len(sent), b.syncs - syncs) == (10, 10)
         assert found == [await a.resolve_addressable(owned), *[AddressableNotFound] * 639]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_release_of_unclaimed_actors_never_frees_one_that_is_claimed_meanwhile(seed):
+    random, claimed = Random(seed), []
+
+    async def claim(reference):
+        for _ in range(random.randrange(60)):
+            await anyio.lowlevel.checkpoint()
+        if await a.claim(reference) is not None:
+            claimed.append(reference)
+
+    async with cluster() as (_, a, b, _):
+        placed = actors(range(24))
+        for reference in placed:
+            await b.resolve_elsewhere(reference, [b.node.id])
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(release_unclaimed, a)
+            for reference in placed[:20]:
+                tasks.start_soon(claim, reference)
+        assert claimed
+        assert {reference for reference in placed if await a.claim(reference) is not None} == set(claimed)

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
+import anyio
+from anyio.lowlevel import checkpoint
+
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.etcd.batcher import Batcher
-from orbit_net._cluster.directory.etcd.client import first_pair, revision_of
+from orbit_net._cluster.directory.etcd.client import first_pair, keys_of, revision_of
 from orbit_net._cluster.directory.etcd.fencing import decode_offset, raised_offset
 from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, place, read_claims, release
 from orbit_net._cluster.directory.incarnation import ActorClaim
@@ -35,6 +40,8 @@ if TYPE_CHECKING:
 _PLACEMENTS: Final = 20
 """Attempts to place an actor while the membership keeps changing."""
 _ABSENT: Final = KeyValue()
+_SWEEP_BATCH: Final = 64
+"""Keys of a lease that are examined concurrently, so that their requests share a transaction."""
 
 
 class Ownership:
@@ -56,6 +63,8 @@ class Ownership:
         placement: Placement | None,
         max_cached: int,
     ) -> None:
+        self.prefer: Callable[[list[NodeId]], list[NodeId]] = list
+        """Narrows the possible hosts of a new actor. It may differ between nodes: the first placement wins."""
         self._client = client
         self._keys = keys
         self._members = members
@@ -65,6 +74,7 @@ class Ownership:
         self._owners: BoundedDict[AddressableReference, tuple[NodeId, int]] = BoundedDict(max_cached)
         self._claims: dict[AddressableReference, int] = {}
         self._releases: dict[AddressableReference, int] = {}  # releases whose outcome is unknown
+        self._being_claimed: Counter[AddressableReference] = Counter()
         self._level = 0  # the highest level of fencing tokens that was read
         self._placing = Batcher(tasks, self._assign)
         self._finding = Batcher(tasks, self._find)
@@ -127,7 +137,7 @@ class Ownership:
     async def _place(self, reference: AddressableReference, without: Collection[NodeId]) -> tuple[NodeId, int] | None:
         """Return the owner and its lease, placing the actor if needed. Returns None if the membership has changed."""
         actor, members = self._keys.actor(reference), self._members
-        owner = choose(reference, self._hosts(reference, without))
+        owner = choose(reference, self.prefer(self._hosts(reference, without)))
         member = None if owner is None else members.get(owner)
         if member is None:
             found = self._owner_in(await self._finding.submit(actor, len(actor)), reference)
@@ -208,6 +218,15 @@ class Ownership:
 
         Call this only while the actor is not active here.
         """
+        self._being_claimed[reference] += 1
+        try:
+            return await self._claim(reference, incarnation)
+        finally:
+            self._being_claimed[reference] -= 1
+            if not self._being_claimed[reference]:
+                del self._being_claimed[reference]
+
+    async def _claim(self, reference: AddressableReference, incarnation: Incarnation) -> ActorClaim | None:
         # A release whose response was lost may still be applied. It would then free the key of a running actor and
         # allow a second activation. So complete the release first; any key after that is a new one.
         if reference in self._releases:
@@ -267,6 +286,27 @@ class Ownership:
         for known in (self._claims, self._releases):
             if known.get(reference) == revision:
                 del known[reference]
+
+    async def release_unclaimed(self, incarnation: Incarnation) -> None:
+        """Release the actors that are assigned to this incarnation, but that it does not run."""
+        keys = await keys_of(self._client, incarnation.lease)
+        for start in range(0, len(keys), _SWEEP_BATCH):
+            actors = [key for key in keys[start : start + _SWEEP_BATCH] if key.startswith(self._keys.actors)]
+            references = [reference for key in actors if (reference := self._keys.reference(key)) is not None]
+            unused = [(one, incarnation) for one in references if one not in self._claims or one in self._releases]
+            await (gather(self._release_unclaimed, unused) if unused else checkpoint())
+
+    async def _release_unclaimed(self, reference: AddressableReference, incarnation: Incarnation) -> None:
+        actor = self._keys.actor(reference)
+        pair, _ = await self._claiming.submit(actor, len(actor))
+        if pair is None or pair.lease != incarnation.lease or incarnation.is_over(anyio.current_time()):
+            return
+        # A call may arrive at any time. A claim that has started keeps the actor. One that starts later finds the
+        # release, and completes it first. So there must be no checkpoint between this check and the release.
+        is_running = reference in self._claims and reference not in self._releases
+        if not is_running and reference not in self._being_claimed:
+            self._claims.setdefault(reference, pair.mod_revision)  # an unfinished release keeps its own revision
+            await self.release(reference, incarnation)
 
     async def _delete(self, claims: Sequence[tuple[bytes, int]]) -> dict[tuple[bytes, int], None]:
         """Return the claims that are certainly gone. A changed key keeps the others from being deleted."""

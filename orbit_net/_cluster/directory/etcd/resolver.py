@@ -372,6 +372,21 @@ class EtcdNodeResolver(Openable):
         return f"<EtcdNodeResolver of {len(self._members)} nodes, {len(self._ownership)} owners cached, {where}>"
 
 
+# --- for the node; not public --------------------------------------------------------------------
+
+
+def prefer_hosts(resolver: EtcdNodeResolver, prefer: Callable[[list[NodeId]], list[NodeId]]) -> None:
+    """Make a resolver place each new actor on one of ``prefer(possible hosts)``."""
+    resolver._ownership.prefer = prefer  # noqa: SLF001
+
+
+async def release_unclaimed(resolver: EtcdNodeResolver) -> None:
+    """Release the actors that are assigned to the resolver's node, but do not run there. Raises :class:`OrbitError`."""
+    membership = resolver._membership  # noqa: SLF001
+    if membership is not None and membership.incarnation is not None:
+        await resolver._ownership.release_unclaimed(membership.incarnation)  # noqa: SLF001
+
+
 def _check_node(node: NodeInfo | None, namespace: str) -> None:
     if node is None:
         return

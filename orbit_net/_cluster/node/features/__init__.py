@@ -51,6 +51,9 @@ class Feature:
     def report(self, report: GetReportResponse) -> None:
         """Add to the node's status report."""
 
+    async def step_aside(self) -> None:
+        """Try to give up any role that needs inbound connections. It is called repeatedly while those fail."""
+
     async def drain_warning(self) -> str | None:
         """Return what the cluster loses if this node stops now."""
         return None

@@ -287,6 +287,20 @@ class RaftFeature(Feature):
         voters = self.raft.get_cluster_nodes()
         return 0 < sum(peers.get(voter) is NodeStatus.ACTIVE for voter in voters) <= len(voters) // 2
 
+    async def step_aside(self) -> None:
+        """Transfer leadership to a reachable voter. The others cannot forward their requests to this node."""
+        raft, own = self.raft, self._parts.node_id
+        if not raft.is_leader():
+            return
+        for successor in [node for node in _successors(raft) if node not in self._parts.reach.failing]:
+            try:
+                await raft.transfer_leadership(successor)
+            except RaftError as error:
+                _log.debug("%s", error)
+            else:
+                _log.info("%s cannot be reached: Raft leadership was transferred to %s", own, successor)
+                return
+
     async def _hand_over_leadership(self) -> None:
         raft = self.raft
         while raft.is_leader():

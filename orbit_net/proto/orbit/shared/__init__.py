@@ -37,6 +37,8 @@ __all__ = [
     "NodeLeaseProto",
     "NodeStatusProto",
     "ProofProto",
+    "ReachQueryProto",
+    "ReachReportProto",
 ]
 
 
@@ -149,6 +151,9 @@ class ConnectionInfoRequestProto(
     waits: "bool" = _pb.declare(102, "bool")
     """Whether the response should contain the node's wait-for edges."""
 
+    reach: "ReachQueryProto | None" = _pb.declare(103, "message", optional=True)
+    """Asks whether the responding node can connect to the requesting one."""
+
 
 @_pb.dataclass
 class ConnectionInfoResponseProto(
@@ -170,6 +175,9 @@ class ConnectionInfoResponseProto(
 
     waits: "list[ActorWaitProto]" = _pb.declare(103, "message", repeated=True)
     """The wait-for edges of this node's actors, for deadlock detection."""
+
+    reach: "ReachReportProto | None" = _pb.declare(104, "message", optional=True)
+    """The response to `reach`, for a member of the cluster."""
 
 
 @_pb.dataclass
@@ -511,6 +519,34 @@ class ProofProto(_pb.Message, name="orbit.shared.ProofProto", pool=default_messa
     """HMAC-SHA256 with the secret, over the side that speaks, both nonces and the node."""
 
 
+@_pb.dataclass
+class ReachQueryProto(_pb.Message, name="orbit.shared.ReachQueryProto", pool=default_message_pool):
+    """The state of a node that asks whether it can be reached."""
+
+    steady_seconds: "float" = _pb.declare(1, "double")
+    """For how long the node has been neither stalled nor overloaded."""
+
+    withdrawn: "bool" = _pb.declare(2, "bool")
+    """Whether the node has withdrawn, because its peers cannot connect to it."""
+
+
+@_pb.dataclass
+class ReachReportProto(_pb.Message, name="orbit.shared.ReachReportProto", pool=default_message_pool):
+    """A node's report on its connections to the requesting node."""
+
+    reached: "bool" = _pb.declare(1, "bool")
+    """Whether the last attempt succeeded."""
+
+    error: "str" = _pb.declare(2, "string")
+    """The last error, if the failures are evidence that the requesting node is unreachable."""
+
+    failing_seconds: "float" = _pb.declare(3, "double")
+    """The time between the first and the last of those failures."""
+
+    withdrawn: "bool" = _pb.declare(4, "bool")
+    """Whether the responding node has itself withdrawn."""
+
+
 from ...google import protobuf as google_protobuf
 
 
@@ -566,28 +602,33 @@ _pb.register_files(
         b"foResponseProtoH\x00R\x0cinfoResponse\x12U\x0a\x12invocation_request\x18\x04 \x01(\x0b2$.orbit.shared.Invoca"
         b"tionRequestProtoH\x00R\x11invocationRequest\x12X\x0a\x13invocation_response\x18\x05 \x01(\x0b2%.orbit.shared"
         b".InvocationResponseProtoH\x00R\x12invocationResponse\x12h\x0a\x19invocation_response_error\x18\x06 \x01(\x0b"
-        b"2*.orbit.shared.InvocationResponseErrorProtoH\x00R\x17invocationResponseErrorB\x09\x0a\x07content\"\xae\x01"
+        b"2*.orbit.shared.InvocationResponseErrorProtoH\x00R\x17invocationResponseErrorB\x09\x0a\x07content\"\xe3\x01"
         b"\x0a\x1aConnectionInfoRequestProto\x121\x0a\x06source\x18d \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06sourc"
         b"e\x12G\x0a\x0aactivating\x18e \x03(\x0b2'.orbit.shared.AddressableReferenceProtoR\x0aactivating\x12\x14\x0a"
-        b"\x05waits\x18f \x01(\x08R\x05waits\"\xf1\x01\x0a\x1bConnectionInfoResponseProto\x122\x0a\x07node_id\x18\x01 "
-        b"\x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06nodeId\x125\x0a\x06status\x18d \x01(\x0e2\x1d.orbit.shared.NodeS"
-        b"tatusProtoR\x06status\x12\x16\x0a\x06hosted\x18e \x03(\x0dR\x06hosted\x12\x1b\x0a\x09stands_in\x18f \x01("
-        b"\x08R\x08standsIn\x122\x0a\x05waits\x18g \x03(\x0b2\x1c.orbit.shared.ActorWaitProtoR\x05waits\"\xbc\x01\x0a"
-        b"\x0eActorWaitProto\x12?\x0a\x06caller\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06caller"
-        b"\x12?\x0a\x06callee\x18\x02 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06callee\x12\x16\x0a\x06que"
-        b"ued\x18\x03 \x01(\x08R\x06queued\x12\x10\x0a\x03age\x18\x04 \x01(\x01R\x03age\"\xef\x03\x0a\x16InvocationReq"
-        b"uestProto\x12E\x0a\x09reference\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x09reference\x12"
-        b"\x16\x0a\x06method\x18\x02 \x01(\x09R\x06method\x12\x1c\x0a\x09arguments\x18\x03 \x01(\x09R\x09arguments\x12"
-        b";\x0a\x06reason\x18\x04 \x01(\x0e2#.orbit.shared.InvocationReasonProtoR\x06reason\x12A\x0a\x07callers\x18d "
-        b"\x03(\x0b2'.orbit.shared.AddressableReferenceProtoR\x07callers\x125\x0a\x08declined\x18e \x03(\x0b2\x19.orbi"
-        b"t.shared.NodeIdProtoR\x08declined\x12K\x0a\x07context\x18f \x03(\x0b21.orbit.shared.InvocationRequestProto.C"
-        b"ontextEntryR\x07context\x12\x18\x0a\x07durable\x18g \x01(\x09R\x07durable\x1a:\x0a\x0cContextEntry\x12\x10"
-        b"\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"/\x0a\x17I"
-        b"nvocationResponseProto\x12\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"v\x0a\x1cInvocationResponseErrorPro"
-        b"to\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08p"
-        b"latform\x12\x18\x0a\x07classes\x18d \x01(\x09R\x07classes\"F\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18"
-        b"\x01 \x01(\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status*5\x0a\x15InvocationReasonProt"
-        b"o\x12\x0e\x0a\x0aINVOCATION\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
+        b"\x05waits\x18f \x01(\x08R\x05waits\x123\x0a\x05reach\x18g \x01(\x0b2\x1d.orbit.shared.ReachQueryProtoR\x05re"
+        b"ach\"V\x0a\x0fReachQueryProto\x12%\x0a\x0esteady_seconds\x18\x01 \x01(\x01R\x0dsteadySeconds\x12\x1c\x0a\x09"
+        b"withdrawn\x18\x02 \x01(\x08R\x09withdrawn\"\x89\x01\x0a\x10ReachReportProto\x12\x18\x0a\x07reached\x18\x01 "
+        b"\x01(\x08R\x07reached\x12\x14\x0a\x05error\x18\x02 \x01(\x09R\x05error\x12'\x0a\x0ffailing_seconds\x18\x03 "
+        b"\x01(\x01R\x0efailingSeconds\x12\x1c\x0a\x09withdrawn\x18\x04 \x01(\x08R\x09withdrawn\"\xa7\x02\x0a\x1bConne"
+        b"ctionInfoResponseProto\x122\x0a\x07node_id\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06nodeId\x125"
+        b"\x0a\x06status\x18d \x01(\x0e2\x1d.orbit.shared.NodeStatusProtoR\x06status\x12\x16\x0a\x06hosted\x18e \x03("
+        b"\x0dR\x06hosted\x12\x1b\x0a\x09stands_in\x18f \x01(\x08R\x08standsIn\x122\x0a\x05waits\x18g \x03(\x0b2\x1c.o"
+        b"rbit.shared.ActorWaitProtoR\x05waits\x124\x0a\x05reach\x18h \x01(\x0b2\x1e.orbit.shared.ReachReportProtoR"
+        b"\x05reach\"\xbc\x01\x0a\x0eActorWaitProto\x12?\x0a\x06caller\x18\x01 \x01(\x0b2'.orbit.shared.AddressableRef"
+        b"erenceProtoR\x06caller\x12?\x0a\x06callee\x18\x02 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06cal"
+        b"lee\x12\x16\x0a\x06queued\x18\x03 \x01(\x08R\x06queued\x12\x10\x0a\x03age\x18\x04 \x01(\x01R\x03age\"\xef"
+        b"\x03\x0a\x16InvocationRequestProto\x12E\x0a\x09reference\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferen"
+        b"ceProtoR\x09reference\x12\x16\x0a\x06method\x18\x02 \x01(\x09R\x06method\x12\x1c\x0a\x09arguments\x18\x03 "
+        b"\x01(\x09R\x09arguments\x12;\x0a\x06reason\x18\x04 \x01(\x0e2#.orbit.shared.InvocationReasonProtoR\x06reason"
+        b"\x12A\x0a\x07callers\x18d \x03(\x0b2'.orbit.shared.AddressableReferenceProtoR\x07callers\x125\x0a\x08decline"
+        b"d\x18e \x03(\x0b2\x19.orbit.shared.NodeIdProtoR\x08declined\x12K\x0a\x07context\x18f \x03(\x0b21.orbit.share"
+        b"d.InvocationRequestProto.ContextEntryR\x07context\x12\x18\x0a\x07durable\x18g \x01(\x09R\x07durable\x1a:\x0a"
+        b"\x0cContextEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05val"
+        b"ue:\x028\x01\"/\x0a\x17InvocationResponseProto\x12\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"v\x0a\x1cIn"
+        b"vocationResponseErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform"
+        b"\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a\x07classes\x18d \x01(\x09R\x07classes\"F\x0a\x0aErrorProto\x12 "
+        b"\x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status*5\x0a"
+        b"\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
         'orbit/shared/node.proto':
         b"\x0a\x17orbit/shared/node.proto\x12\x0corbit.shared\x1a\x1fgoogle/protobuf/timestamp.proto\"=\x0a\x0bNodeIdP"
         b"roto\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x1c\x0a\x09namespace\x18\x02 \x01(\x09R\x09namespace\""

@@ -57,13 +57,18 @@ FILES: tuple[bytes, ...] = (
     b"\x12invocation_request\x18\x04 \x01(\x0b2$.orbit.shared.InvocationRequestProtoH\x00R\x11invocationRequest\x12X"
     b"\x0a\x13invocation_response\x18\x05 \x01(\x0b2%.orbit.shared.InvocationResponseProtoH\x00R\x12invocationResponse"
     b"\x12h\x0a\x19invocation_response_error\x18\x06 \x01(\x0b2*.orbit.shared.InvocationResponseErrorProtoH\x00R\x17in"
-    b"vocationResponseErrorB\x09\x0a\x07content\"\xae\x01\x0a\x1aConnectionInfoRequestProto\x121\x0a\x06source\x18d "
+    b"vocationResponseErrorB\x09\x0a\x07content\"\xe3\x01\x0a\x1aConnectionInfoRequestProto\x121\x0a\x06source\x18d "
     b"\x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06source\x12G\x0a\x0aactivating\x18e \x03(\x0b2'.orbit.shared.Addressa"
-    b"bleReferenceProtoR\x0aactivating\x12\x14\x0a\x05waits\x18f \x01(\x08R\x05waits\"\xf1\x01\x0a\x1bConnectionInfoRe"
-    b"sponseProto\x122\x0a\x07node_id\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06nodeId\x125\x0a\x06status"
-    b"\x18d \x01(\x0e2\x1d.orbit.shared.NodeStatusProtoR\x06status\x12\x16\x0a\x06hosted\x18e \x03(\x0dR\x06hosted\x12"
-    b"\x1b\x0a\x09stands_in\x18f \x01(\x08R\x08standsIn\x122\x0a\x05waits\x18g \x03(\x0b2\x1c.orbit.shared.ActorWaitPr"
-    b"otoR\x05waits\"\xbc\x01\x0a\x0eActorWaitProto\x12?\x0a\x06caller\x18\x01 \x01(\x0b2'.orbit.shared.AddressableRef"
+    b"bleReferenceProtoR\x0aactivating\x12\x14\x0a\x05waits\x18f \x01(\x08R\x05waits\x123\x0a\x05reach\x18g \x01(\x0b2"
+    b"\x1d.orbit.shared.ReachQueryProtoR\x05reach\"V\x0a\x0fReachQueryProto\x12%\x0a\x0esteady_seconds\x18\x01 \x01("
+    b"\x01R\x0dsteadySeconds\x12\x1c\x0a\x09withdrawn\x18\x02 \x01(\x08R\x09withdrawn\"\x89\x01\x0a\x10ReachReportProt"
+    b"o\x12\x18\x0a\x07reached\x18\x01 \x01(\x08R\x07reached\x12\x14\x0a\x05error\x18\x02 \x01(\x09R\x05error\x12'\x0a"
+    b"\x0ffailing_seconds\x18\x03 \x01(\x01R\x0efailingSeconds\x12\x1c\x0a\x09withdrawn\x18\x04 \x01(\x08R\x09withdraw"
+    b"n\"\xa7\x02\x0a\x1bConnectionInfoResponseProto\x122\x0a\x07node_id\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdPro"
+    b"toR\x06nodeId\x125\x0a\x06status\x18d \x01(\x0e2\x1d.orbit.shared.NodeStatusProtoR\x06status\x12\x16\x0a\x06host"
+    b"ed\x18e \x03(\x0dR\x06hosted\x12\x1b\x0a\x09stands_in\x18f \x01(\x08R\x08standsIn\x122\x0a\x05waits\x18g \x03("
+    b"\x0b2\x1c.orbit.shared.ActorWaitProtoR\x05waits\x124\x0a\x05reach\x18h \x01(\x0b2\x1e.orbit.shared.ReachReportPr"
+    b"otoR\x05reach\"\xbc\x01\x0a\x0eActorWaitProto\x12?\x0a\x06caller\x18\x01 \x01(\x0b2'.orbit.shared.AddressableRef"
     b"erenceProtoR\x06caller\x12?\x0a\x06callee\x18\x02 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06callee"
     b"\x12\x16\x0a\x06queued\x18\x03 \x01(\x08R\x06queued\x12\x10\x0a\x03age\x18\x04 \x01(\x01R\x03age\"\xef\x03\x0a"
     b"\x16InvocationRequestProto\x12E\x0a\x09reference\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x09"
@@ -163,12 +168,22 @@ COMMENTS: dict[str, str] = {
     'orbit.shared.ConnectionInfoRequestProto.source': 'The requesting node; absent for a client. This and the following fields are for GetConnectionInfo only.',
     'orbit.shared.ConnectionInfoRequestProto.activating': 'Actors that the requesting node is about to activate under a static directory.',
     'orbit.shared.ConnectionInfoRequestProto.waits': "Whether the response should contain the node's wait-for edges.",
+    'orbit.shared.ConnectionInfoRequestProto.reach': 'Asks whether the responding node can connect to the requesting one.',
+    'orbit.shared.ReachQueryProto': 'The state of a node that asks whether it can be reached.',
+    'orbit.shared.ReachQueryProto.steady_seconds': 'For how long the node has been neither stalled nor overloaded.',
+    'orbit.shared.ReachQueryProto.withdrawn': 'Whether the node has withdrawn, because its peers cannot connect to it.',
+    'orbit.shared.ReachReportProto': "A node's report on its connections to the requesting node.",
+    'orbit.shared.ReachReportProto.reached': 'Whether the last attempt succeeded.',
+    'orbit.shared.ReachReportProto.error': 'The last error, if the failures are evidence that the requesting node is unreachable.',
+    'orbit.shared.ReachReportProto.failing_seconds': 'The time between the first and the last of those failures.',
+    'orbit.shared.ReachReportProto.withdrawn': 'Whether the responding node has itself withdrawn.',
     'orbit.shared.ConnectionInfoResponseProto': 'Says who a node is.',
     'orbit.shared.ConnectionInfoResponseProto.node_id': 'The identity of the answering node.',
     'orbit.shared.ConnectionInfoResponseProto.status': 'Whether the node takes work; ACTIVE as well where it does not say.',
     'orbit.shared.ConnectionInfoResponseProto.hosted': "Indexes into the request's `activating` of the actors that this node hosts: their invocations are forwarded to it.",
     'orbit.shared.ConnectionInfoResponseProto.stands_in': 'Whether this node hosts any actor in place of another node.',
     'orbit.shared.ConnectionInfoResponseProto.waits': "The wait-for edges of this node's actors, for deadlock detection.",
+    'orbit.shared.ConnectionInfoResponseProto.reach': 'The response to `reach`, for a member of the cluster.',
     'orbit.shared.ActorWaitProto': 'An edge of the wait-for graph: a method of one actor waits for an invocation of another.',
     'orbit.shared.ActorWaitProto.caller': 'The waiting actor.',
     'orbit.shared.ActorWaitProto.callee': 'The invoked actor.',

@@ -1,0 +1,79 @@
+"""Detects peers that keep crashing, from the directory's events. No I/O, and no clock.
+
+A node that shuts down gracefully is DRAINING before its registration ends. Any other end of a registration is a crash.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from orbit_net._base.lru import BoundedDict
+from orbit_net.model import NodeId, NodeStatus
+
+_MIN_CRASHES: Final = 2
+"""One crash predicts no other."""
+_MIN_PROBATION: Final = 60.0
+"""Seconds that a crashing node must stay up at least. That outlasts a start, and the first calls after it."""
+_UPTIME_FACTOR: Final = 2
+"""A crashing node must stay up this many times as long as it did between its crashes."""
+_STABLE: Final = 600.0
+"""Seconds of uptime that clear a node's crashes, as they reset the restart backoff of Kubernetes."""
+_MAX_NODES: Final = 1_024
+"""Nodes whose crashes are retained. A crashed node may never return under its name."""
+
+
+@dataclass(slots=True)
+class _History:
+    crashes: int = 0
+    longest_uptime: float = 0.0
+
+    @property
+    def probation(self) -> float:
+        if self.crashes < _MIN_CRASHES:
+            return 0.0
+        return min(max(_MIN_PROBATION, _UPTIME_FACTOR * self.longest_uptime), _STABLE)
+
+
+class Crashes:
+    """The recent crashes of the peers of the node ``own``, whose directory has a lease of ``lease`` seconds."""
+
+    def __init__(self, own: NodeId, lease: float) -> None:
+        self._own = own
+        self._lease = lease
+        self._up_since: dict[NodeId, float] = {}
+        self._histories: BoundedDict[NodeId, _History] = BoundedDict(_MAX_NODES)
+        self._outage_until = -inf
+
+    def see(self, node: NodeId, status: NodeStatus, now: float) -> None:
+        """Record a change of a node's status."""
+        if node == self._own:
+            # If this node has lost its lease too, the directory was down. The peers need a moment to register again.
+            if status is NodeStatus.STOPPED:
+                self._outage_until = inf
+            elif self._outage_until == inf:
+                self._outage_until = now + self._lease
+        elif status is NodeStatus.ACTIVE:
+            self._up_since.setdefault(node, now)
+        elif status is NodeStatus.DRAINING:
+            self._up_since.pop(node, None)
+            self._histories.pop(node, None)
+        elif (since := self._up_since.pop(node, None)) is not None and now >= self._outage_until:
+            self._crashed(node, uptime=now - since)
+
+    def _crashed(self, node: NodeId, uptime: float) -> None:
+        history = self._histories.get(node)
+        if history is None or uptime >= _STABLE:
+            self._histories[node] = _History(crashes=1)
+        else:
+            self._histories[node] = _History(history.crashes + 1, max(history.longest_uptime, uptime))
+
+    def on_probation(self, now: float) -> dict[NodeId, float]:
+        """Return the running peers that must stay up for longer, each with the seconds that remain."""
+        remaining = {}
+        for node, since in self._up_since.items():
+            history = self._histories.get(node)
+            if history is not None and now < since + history.probation:
+                remaining[node] = since + history.probation - now
+        return remaining

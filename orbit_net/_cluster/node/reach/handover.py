@@ -1,0 +1,92 @@
+"""Gives the work of an unreachable node to its peers.
+
+Only an actor's owner ever releases it, and only after its deactivation, so there is one activation at a time whatever
+the peers believe. The node removes actor types from its registration, which nodes of every release understand.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import anyio
+import anyio.lowlevel
+
+from orbit_net._cluster.directory.placement import can_host
+from orbit_net.errors import OrbitError
+from orbit_net.model import AddressableReference, NodeId, NoKey
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.node.directories import JoinedDirectory
+    from orbit_net._cluster.node.parts import NodeParts
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+_BATCH: Final = 16
+"""Deactivations per iteration of the event loop."""
+_MIN_SWEEP_DELAY: Final = 1.0
+_MAX_SWEEP_DELAY: Final = 30.0
+"""The delay between two sweeps doubles up to these seconds, because each lists all of the node's actors."""
+
+
+class Handover:
+    """Brings a node's leadership, actor types and actors in line with ``parts.reach``."""
+
+    def __init__(self, parts: NodeParts, directory: JoinedDirectory) -> None:
+        self._parts = parts
+        self._directory = directory
+        self._swept_for: tuple[tuple[NodeId, ...], frozenset[str]] | None = None
+        self._sweep_at = -inf
+        self._sweep_delay = _MIN_SWEEP_DELAY
+
+    async def step(self) -> None:
+        """Do what is due. A step that fails is repeated by the next call."""
+        parts = self._parts
+        if parts.reach.withdrawn:
+            for feature in parts.features:  # first, because the peers may need a leader that they can reach to register
+                await feature.step_aside()
+        types = self._types_of_others() if parts.reach.withdrawn else frozenset()
+        if types != parts.actor_parts.router.unreachable:
+            await self._withhold(types)
+        if parts.reach.reporters:
+            await self._sweep(types)
+        else:
+            self._swept_for = None
+
+    def _types_of_others(self) -> frozenset[str]:
+        """Return this node's types that a reachable peer hosts. The rest stays, and still serves local callers."""
+        parts = self._parts
+        unusable = {parts.node_id, *parts.reach.failing}
+        peers = [info for info in self._directory.nodes if info.id not in unusable]
+        return frozenset(
+            name
+            for name in parts.actors.actors.addressable_types
+            if any(can_host(info, AddressableReference(name, NoKey())) for info in peers)
+        )
+
+    async def _withhold(self, types: frozenset[str]) -> None:
+        actor_parts = self._parts.actor_parts
+        actor_parts.router.unreachable = types
+        self._directory.withhold(types)
+        await self._directory.publish_types()
+        leaving = [reference for reference in actor_parts.local.activations if reference.addressable_type in types]
+        for count, reference in enumerate(leaving, 1):
+            actor_parts.local.hand_over(reference)
+            if not count % _BATCH:
+                await anyio.lowlevel.checkpoint()
+
+    async def _sweep(self, types: frozenset[str]) -> None:
+        """Release the actors that a peer has placed here, but whose first call has never arrived."""
+        situation = self._parts.reach.reporters, types
+        if situation != self._swept_for:
+            self._swept_for = situation
+            self._sweep_delay = _MIN_SWEEP_DELAY
+        elif anyio.current_time() < self._sweep_at:
+            return
+        try:
+            await self._directory.release_unclaimed()
+        except OrbitError as error:
+            _log.debug("failed to release the actors that were never activated here, retrying: %s", error)
+        self._sweep_at = anyio.current_time() + self._sweep_delay
+        self._sweep_delay = min(2 * self._sweep_delay, _MAX_SWEEP_DELAY)

@@ -1,0 +1,244 @@
+"""Runs a node's reachability checks, and acts on their results.
+
+Every node queries each peer periodically. The query tests the path to the peer, and the response reports on the path
+back. So an unreachable node learns of its state over connections that it has opened itself. The directory could not
+carry those reports: with the Raft leader's port blocked, no other node can write to it.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+
+from orbit_net._base.log.escape import quoted
+from orbit_net._cluster.auth.member_gate import is_member
+from orbit_net._cluster.node.features import Feature
+from orbit_net._cluster.node.proven_members import ProvenMembers
+from orbit_net._cluster.node.reach.crashes import Crashes
+from orbit_net._cluster.node.reach.evidence import Evidence, Steadiness, Verdict
+from orbit_net._cluster.node.reach.handover import Handover
+from orbit_net._cluster.node.reach.probe import Dialing, Probe
+from orbit_net._cluster.node.reach.withdrawal import Withdrawal
+from orbit_net._cluster.node.readiness import Stage
+from orbit_net.model import NodeStatus
+from orbit_net.proto.orbit.shared import ReachQueryProto, ReachReportProto
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._cluster.node.directories import JoinedDirectory
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.readiness import Readiness
+    from orbit_net.model import NodeId
+    from orbit_net.server import ServerStream
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+_TICKS_PER_LEASE: Final = 10
+_MAX_TICK: Final = 1.0
+"""Seconds between decisions, and between checks while something fails: a tenth of the lease, and at most this."""
+_HEALTHY_TICKS: Final = 5
+"""Ticks between the checks of a healthy peer, which add to the time until a fault is noticed."""
+_MAX_RATE: Final = 10
+"""Checks of healthy peers per second, so that their cost does not grow with the cluster."""
+_MAX_ERROR: Final = 200
+"""Characters of a peer's error that are logged."""
+
+
+class ReachMonitor(Feature):
+    """Maintains ``parts.reach``. ``refused`` returns how many connections the server has rejected at its limits."""
+
+    def __init__(
+        self, parts: NodeParts, directory: JoinedDirectory, readiness: Readiness, refused: Callable[[], int]
+    ) -> None:
+        self._parts = parts
+        self._state = parts.reach
+        self._directory = directory
+        self._readiness = readiness
+        self._refused = refused
+        self._lease = parts.config.directory.lease
+        self._tick = min(self._lease / _TICKS_PER_LEASE, _MAX_TICK)
+        self._gate = ProvenMembers(parts).gate
+        self._steadiness = Steadiness(0.0)
+        self._evidence = Evidence()
+        self._withdrawal = Withdrawal(self._lease)
+        self._crashes = Crashes(parts.node_id, self._lease)
+        self._probes: dict[NodeId, Probe] = {}
+        self._logged: set[NodeId] = set()
+        """The peers that were logged as unreachable."""
+        self._abandoned: set[NodeId] = set()
+        """The withdrawn peers whose links were closed."""
+
+    def start(self, tasks: TaskOwner) -> None:
+        """Start the checks. They do not wait for the join, which an unreachable leader prevents."""
+        self._steadiness = Steadiness(anyio.current_time())
+        self._parts.actor_parts.service.report_reach = self._respond
+        self._directory.subscribe(self._node_changed)
+        tasks.start_soon(self._run)
+        tasks.start_soon(self._hand_over)
+
+    def not_ready(self) -> str | None:
+        """Return a reason while the node is withdrawn."""
+        if not self._state.withdrawn:
+            return None
+        reporters = ", ".join(node.key for node in self._state.reporters)
+        detail = f"reported by {reporters}" if reporters else "it returns once that has stayed fixed"
+        return f"other nodes cannot connect to this node at {self._parts.address} ({detail})"
+
+    @property
+    def _is_running(self) -> bool:
+        return self._readiness.stage in (Stage.STARTING, Stage.SERVING)
+
+    async def _run(self) -> None:
+        dialing, refused = Dialing(self._parts), self._refused()
+        async with dialing.channels, anyio.create_task_group() as checks:
+            while True:
+                now = anyio.current_time()
+                self._steadiness.tick(now, now + self._tick, is_overloaded=self._refused() > refused)
+                refused = self._refused()
+                self._update_probes(dialing)
+                self._update_peers(now)
+                if self._is_running:
+                    self._update_withdrawal(now)
+                for probe in self._probes.values():
+                    if now >= probe.due:
+                        probe.due = inf
+                        checks.start_soon(self._check, probe)
+                await anyio.sleep(self._tick)
+
+    async def _hand_over(self) -> None:
+        handover = Handover(self._parts, self._directory)
+        while self._is_running:
+            await handover.step()
+            await anyio.sleep(self._tick)
+
+    # --- connections to the peers ----------------------------------------------------------------
+
+    def _targets(self) -> dict[NodeId, str]:
+        """Return the other nodes. Raft members count without a lease too, which an unreachable leader costs them."""
+        parts, targets = self._parts, {}
+        if parts.config.has_raft:
+            for node, address in parts.members.addresses().items():
+                if parts.members.is_member(node):
+                    targets[node] = address
+        targets |= {info.id: info.target for info in self._directory.nodes}
+        targets.pop(parts.node_id, None)
+        return targets
+
+    def _update_probes(self, dialing: Dialing) -> None:
+        targets = self._targets()
+        for peer, probe in list(self._probes.items()):
+            if targets.get(peer) != probe.target:
+                del self._probes[peer]
+                probe.disconnect()
+                self._evidence.forget(peer)
+                self._logged.discard(peer)
+                self._abandoned.discard(peer)
+        for peer in targets.keys() - self._probes.keys():
+            self._probes[peer] = Probe(self._parts.node_id, peer, targets[peer], dialing)
+
+    async def _check(self, probe: Probe) -> None:
+        started = anyio.current_time()
+        query = ReachQueryProto(steady_seconds=self._steadiness.duration(started), withdrawn=self._state.withdrawn)
+        try:
+            failure = await probe.check(query, self._is_node)
+        except OSError as error:
+            _log.debug("failed to check the connection to %s, retrying: %s", probe.peer, error)
+            probe.due = started
+            return
+        if self._probes.get(probe.peer) is not probe:
+            probe.disconnect()
+            return
+        now = anyio.current_time()
+        if failure is None:
+            self._evidence.succeeded(probe.peer, now)
+        else:
+            self._evidence.failed(probe.peer, failure, now, steady_for=self._steadiness.duration(now))
+        self._state.failing = self._evidence.failing()
+        is_reported = probe.report is not None and bool(probe.report.error)
+        is_healthy = failure is None and probe.responds and not is_reported
+        interval = max(_HEALTHY_TICKS * self._tick, len(self._probes) / _MAX_RATE)
+        probe.due = started + interval if is_healthy else started
+
+    def _is_node(self, node: NodeId) -> bool:
+        return node == self._parts.node_id or node in self._probes
+
+    def _node_changed(self, node: NodeId, status: NodeStatus) -> None:
+        now = anyio.current_time()
+        self._crashes.see(node, status, now)
+        if status is NodeStatus.ACTIVE:
+            self._evidence.registered(node)
+        self._update_peers(now)
+
+    def _update_peers(self, now: float) -> None:
+        state, own = self._state, self._parts.node_id
+        state.failing = self._evidence.failing()
+        # A peer that is down loses its registration within a lease, and is not logged here.
+        for peer in state.failing.keys() - self._logged:
+            verdict = self._evidence.verdict(peer)
+            if verdict.failing_for >= self._lease and self._directory.knows(peer):
+                self._logged.add(peer)
+                text = "%s cannot connect to %s, and places new actors on other nodes: %s"
+                _log.warning(text, own, peer, verdict.error, extra={"node": str(own), "peer": str(peer)})
+        for peer in [peer for peer in self._logged if self._evidence.is_reached(peer)]:
+            self._logged.discard(peer)
+            _log.info("%s can connect to %s again", own, peer, extra={"node": str(own), "peer": str(peer)})
+        probation = self._crashes.on_probation(now)
+        for peer in probation.keys() - state.crashing:
+            text = "%s keeps crashing, so %s gives it no actors until it has stayed up for %.0f s"
+            _log.warning(text, peer, own, probation[peer], extra={"node": str(own), "peer": str(peer)})
+        state.crashing = frozenset(probation)
+
+    def _respond(self, call: ServerStream[Any, Any], peer: NodeId, query: ReachQueryProto) -> ReachReportProto | None:
+        """Return this node's report for a member, or None for any other caller."""
+        if not is_member(self._gate, call.peer, peer):
+            return None
+        self._evidence.heard(peer, anyio.current_time(), steady_for=query.steady_seconds)
+        verdict, probe = self._evidence.verdict(peer), self._probes.get(peer)
+        if not query.withdrawn:
+            self._abandoned.discard(peer)
+        elif verdict.error and probe is not None and not probe.responds and peer not in self._abandoned:
+            # Its actors move, and their new calls would wait behind those that are stuck on the silent link.
+            self._abandoned.add(peer)
+            self._parts.actor_parts.abandon_link(peer)
+        return ReachReportProto(
+            reached=verdict.reached,
+            error=verdict.error,
+            failing_seconds=verdict.failing_for,
+            withdrawn=self._state.withdrawn,
+        )
+
+    # --- connections to this node ----------------------------------------------------------------
+
+    def _update_withdrawal(self, now: float) -> None:
+        state = self._state
+        reports = {peer: probe.report for peer, probe in self._probes.items() if probe.report is not None}
+        state.reporters = tuple(sorted(peer for peer, report in reports.items() if report.error))
+        verdicts = [
+            self._evidence.one_way(peer, Verdict(report.reached, report.error, report.failing_seconds), now)
+            for peer, report in reports.items()
+            if self._evidence.is_reached(peer) and not report.withdrawn
+        ]
+        self._withdrawal.update(now, verdicts, peers=len(self._probes), steady_for=self._steadiness.duration(now))
+        if self._withdrawal.is_withdrawn == state.withdrawn:
+            return
+        state.withdrawn = self._withdrawal.is_withdrawn
+        own = self._parts.node_id
+        if state.withdrawn:
+            _log.error(
+                "%s hands over its actors and its leadership, because %s cannot connect to it at %s: %s. Check that "
+                "node.advertise, or its entry in [peers], is an address of this node that the others can reach, that "
+                "node.listen covers it, and that no firewall blocks the port",
+                own,
+                ", ".join(node.key for node in state.reporters),
+                self._parts.address,
+                quoted(reports[state.reporters[0]].error, _MAX_ERROR),
+                extra={"node": str(own)},
+            )
+        else:
+            _log.info("%s is no longer reported as unreachable, and takes work again", own, extra={"node": str(own)})
+        self._readiness.update()

@@ -1,0 +1,59 @@
+"""Decides when a node withdraws because its peers cannot connect to it, and when it returns. No I/O, and no clock."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from orbit_net._cluster.node.reach.evidence import Verdict
+
+_MIN_REPORTERS: Final = 2
+"""With a single report, the fault may as well be the reporter's."""
+_MAX_HOLD: Final = 32
+"""The longest wait for a return, in leases: about five minutes by default."""
+_RELAPSE: Final = 60
+"""Leases after a return within which another withdrawal doubles the wait: ten minutes by default."""
+
+
+class Withdrawal:
+    """The state of one node, whose directory has a lease of ``lease`` seconds."""
+
+    def __init__(self, lease: float) -> None:
+        self.is_withdrawn = False
+        self._lease = lease
+        self._hold = lease
+        self._unreachable_at = -inf
+        self._returned_at = -inf
+
+    def update(self, now: float, verdicts: Collection[Verdict], *, peers: int, steady_for: float) -> None:
+        """Withdraw or return.
+
+        Args:
+            now: The current time.
+            verdicts: The reports of the peers that could take over: this node can connect to them, and they have not
+                withdrawn. So a fault that affects all nodes makes none withdraw.
+            peers: The number of other nodes, including those that give no report.
+            steady_for: Seconds for which this node has been neither stalled nor overloaded.
+        """
+        if self.is_withdrawn:
+            self._consider_return(now, verdicts)
+            return
+        reporters = sum(1 for verdict in verdicts if verdict.error and verdict.failing_for >= self._lease)
+        if reporters >= _MIN_REPORTERS and reporters > peers / 2 and steady_for >= self._lease:
+            is_relapse = now - self._returned_at < _RELAPSE * self._lease
+            self._hold = min(2 * self._hold, _MAX_HOLD * self._lease) if is_relapse else self._lease
+            self._unreachable_at = now
+            self.is_withdrawn = True
+
+    def _consider_return(self, now: float, verdicts: Collection[Verdict]) -> None:
+        # Less evidence keeps a node out than puts it out, so that the restart of a reporter does not bring it back.
+        failing = sum(1 for verdict in verdicts if verdict.error)
+        reached = sum(1 for verdict in verdicts if verdict.reached)
+        if failing > reached:
+            self._unreachable_at = now
+        elif now - self._unreachable_at >= self._hold:
+            self._returned_at = now
+            self.is_withdrawn = False

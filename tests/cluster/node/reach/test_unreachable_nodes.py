@@ -1,0 +1,360 @@
+"""Whole nodes on virtual time, with the default lease and timeouts, behind a firewall that the test controls."""
+
+import logging
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+
+import anyio
+import pytest
+from anyio import to_thread
+
+from orbit_net._cluster.node.reach.evidence import Steadiness
+from orbit_net._cluster.node.sections import MEMORY
+from orbit_net.actors import Actor
+from orbit_net.errors import OrbitError
+from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.testing import virtual_time
+from support.etcd_server import free_ports
+from support.firewall import Firewall, source
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.posix("loopback must deliver synchronously")]
+
+LEASE = 10
+KEYS = range(12)
+COARSE_RAFT = {"tick": 0.25, "heartbeat_interval": 0.5, "election_timeout": [1.0, 2.0]}
+"""Each tick costs real time."""
+
+
+class Where:
+    """Returns its node, and records a second activation."""
+
+    def __init__(self, cluster, name, reference):
+        self._cluster, self._name, self._reference = cluster, name, reference
+
+    async def on_activate(self):
+        if self._cluster.hosts(self._reference) != [self._name]:
+            self._cluster.doubled.append(self._reference)
+        self._cluster.activations += 1
+
+    async def get(self):
+        return self._name
+
+
+@dataclass
+class Count:
+    calls: int = 0
+
+
+class Stored(Actor[Count]):
+    async def add(self) -> int:
+        self.state.calls += 1
+        return self.state.calls
+
+
+class Cluster(dict):
+    """The running nodes by name. With the kind "etcd", the key space of the node "s" plays etcd."""
+
+    def __init__(self, names, kind, tasks, firewall):
+        self.firewall, self.tasks = firewall, tasks
+        self.doubled, self.activations, self.is_durable = [], 0, False
+        self.ports = dict(zip(names + "s", free_ports(len(names) + 1), strict=True))
+        self._names, self._kind, self._stops = names, kind, {}
+
+    def address(self, name):
+        return f"127.0.0.1:{self.ports[name]}"
+
+    def _config(self, name, keys):
+        node = {"name": name, "listen": self.address(name), "data": MEMORY, **keys}
+        if name != "s" and self._kind == "etcd":
+            directory = {"kind": "etcd", "endpoints": [self.address("s")], "prefix": "/application"}
+            return NodeConfig.load(environment={}, node=node, directory=directory)
+        peers = {one: self.address(one) for one in (name if name == "s" else self._names)}
+        return NodeConfig.load(environment={}, node=node, peers=peers, directory={"kind": "raft"}, raft=COARSE_RAFT)
+
+    async def start(self, name, **keys):
+        await self.tasks.start(self._run, name, keys)
+
+    async def _run(self, name, keys, task_status):
+        source.set(name)
+        stop, stopped = self._stops[name] = anyio.Event(), anyio.Event()
+        node = self[name] = OrbitNode(self._config(name, keys))
+        if name != "s":
+            node.register(Where, factory=partial(Where, self, name))
+        if name != "s" and self.is_durable:
+            node.register(Stored)
+        async with node:
+            task_status.started()
+            await stop.wait()
+        stopped.set()
+
+    async def stop(self, name):
+        """Stop a node without a drain."""
+        stop, stopped = self._stops.pop(name)
+        stop.set()
+        await stopped.wait()
+        del self[name]
+
+    def block(self, name, how, sources=None):
+        self.firewall.block(sources or self._names, self.ports[name], how)
+
+    def hosts(self, reference):
+        """Return the nodes that may run an actor's methods now."""
+        found = {name: node._parts.actor_parts.local.activations.get(reference) for name, node in self.items()}
+        return [name for name, activation in found.items() if activation is not None and not activation.is_lost()]
+
+    def leader(self):
+        return next(name for name, node in self.items() if node.raft.is_leader())
+
+    def withdrawn(self):
+        return {name for name, node in self.items() if node._parts.reach.withdrawn}
+
+    def not_ready(self, name):
+        return self[name]._readiness.reasons()
+
+    async def call(self, name, keys=KEYS, timeout=None):
+        """Call actors concurrently through a node, and return the set of their hosts, with None for a failure."""
+        found = {}
+
+        async def call(key):
+            source.set(name)
+            found[key] = None
+            with suppress(OrbitError):
+                found[key] = await self[name].actors.proxy(Where, key, timeout=timeout).get()
+
+        async with anyio.create_task_group() as tasks:
+            for key in keys:
+                tasks.start_soon(call, key)
+        return set(found.values())
+
+
+async def within(seconds, condition):
+    with anyio.fail_after(seconds):
+        while not condition():
+            await anyio.sleep(0.5)
+
+
+@pytest.fixture
+def running(monkeypatch):
+    async def inline(function, *args, **_):
+        """Virtual time does not wait for a thread."""
+        await anyio.lowlevel.checkpoint()
+        return function(*args)
+
+    monkeypatch.setattr(to_thread, "run_sync", inline)
+
+    @asynccontextmanager
+    async def running(names, kind="etcd", *, later="", is_durable=False):
+        async with virtual_time(), anyio.create_task_group() as tasks:
+            cluster = Cluster(names + later, kind, tasks, Firewall(monkeypatch))
+            cluster.is_durable = is_durable
+            for name in "s" * (kind == "etcd") + names:
+                await cluster.start(name)
+            await within(60, lambda: not any(map(cluster.not_ready, names)))
+            await anyio.sleep(2)
+            yield cluster
+            assert cluster.doubled == []
+            tasks.cancel_scope.cancel()
+
+    return running
+
+
+# --- an unreachable node -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("role", "how"),
+    [
+        *(("etcd", how) for how in ("refuse", "drop", "drop new", "swallow")),
+        ("leader", "refuse"),
+        ("leader", "drop"),
+        ("follower", "drop"),
+    ],
+)
+async def test_blocked_node_hands_over_its_work_within_a_minute_and_returns_by_itself(running, caplog, role, how):
+    async with running("abc", "etcd" if role == "etcd" else "raft") as cluster:
+        order = "abc" if role == "etcd" else sorted("abc", key=lambda name: name == cluster.leader())
+        blocked, *others = reversed(order) if role == "leader" else order
+        assert await cluster.call(others[0]) == set("abc")
+        cluster.block(blocked, how)
+        with anyio.fail_after(60):
+            while await cluster.call(others[0], timeout=5) - set(others) or not cluster.withdrawn():
+                await anyio.sleep(1)
+        await anyio.sleep(1.5 * LEASE)
+        assert cluster.withdrawn() == {blocked}
+        assert await cluster.call(others[1], range(24)) == set(others)
+        assert cluster[blocked]._parts.reach.reporters == tuple(cluster[name].node_id for name in sorted(others))
+        assert any("other nodes cannot connect to this node" in reason for reason in cluster.not_ready(blocked))
+        assert role == "etcd" or cluster.leader() != blocked
+
+        cluster.firewall.heal()
+        await within(3 * LEASE, lambda: not cluster.not_ready(blocked))
+        await anyio.sleep(2)
+        assert blocked in await cluster.call(others[0], range(100, 124))
+    [error] = [record.getMessage() for record in caplog.records if "hands over its actors" in record.msg]
+    assert "node.advertise" in error
+
+
+async def test_calls_that_never_pause_leave_a_silent_link_once_its_node_has_withdrawn(running):
+    async with running("abc") as cluster:
+        await cluster.call("a")
+        reference = cluster["c"].actors.actors.active[0]
+        cluster.block("c", "drop")
+        with anyio.fail_after(45):
+            while cluster.hosts(reference) not in (["a"], ["b"]):
+                cluster.tasks.start_soon(cluster.call, "a", [reference.key])
+                await anyio.sleep(1)
+
+
+@pytest.mark.parametrize("how", ["refuse", "drop"])
+async def test_new_actors_avoid_an_unreachable_peer_even_if_they_are_called_before_that_is_known(running, how):
+    async with running("a", later="b") as cluster:
+        cluster.block("b", how)
+        await cluster.start("b")
+        await within(5, lambda: len(cluster["a"].directory.nodes) == 2)
+        assert await cluster.call("a") == {"a"}
+        assert list(cluster["a"]._parts.reach.failing) == [cluster["b"].node_id]
+        await anyio.sleep(3 * LEASE)
+        assert not cluster.withdrawn()  # one report is not enough
+
+
+async def test_node_that_advertises_the_address_of_a_peer_withdraws(running, caplog):
+    async with running("ab", later="c") as cluster:
+        await cluster.start("c", advertise=cluster.address("a"))
+        await within(30, cluster.withdrawn)
+        assert cluster.withdrawn() == {"c"}
+        assert await cluster.call("b") == {"a", "b"}
+    assert "is the address of" in next(one.getMessage() for one in caplog.records if one.levelno == logging.ERROR)
+
+
+async def test_withdrawn_node_keeps_the_types_that_no_peer_hosts(running):
+    async with running("abc") as cluster:
+        cluster["c"].register(Where, name="Own", factory=partial(Where, cluster, "c"))
+        cluster.block("c", "refuse")
+        await within(30, cluster.withdrawn)
+        await anyio.sleep(2)
+        assert await cluster["c"].actors.ref("Own", 1).invoke("get") == "c"
+        assert await cluster.call("c") == {"a", "b"}
+
+
+# --- healthy nodes -------------------------------------------------------------------------------
+
+
+def cut_link(cluster):
+    cluster.block("b", "drop", sources="a")
+    cluster.block("a", "drop", sources="b")
+
+
+def blind_node(cluster):
+    for name in "bc":
+        cluster.block(name, "refuse", sources="a")
+
+
+def all_blocked(cluster):
+    for name in "abc":
+        cluster.block(name, "drop new")
+
+
+def packet_loss(cluster):
+    cluster.firewall.loss = 0.05
+
+
+def no_descriptors(cluster):
+    cluster.block("c", "exhaust")
+
+
+@pytest.mark.parametrize("fault", [cut_link, blind_node, all_blocked, packet_loss, no_descriptors])
+async def test_fault_that_is_not_of_one_node_makes_none_give_up_its_actors(running, fault):
+    async with running("abc") as cluster:
+        assert await cluster.call("c") == set("abc")
+        fault(cluster)
+        await anyio.sleep(4 * LEASE)
+        assert not cluster.withdrawn()
+        assert await cluster.call("c") == set("abc")
+        assert cluster.activations == len(KEYS)
+
+
+async def test_partition_that_heals_makes_no_node_withdraw(running, caplog):
+    async with running("abc") as cluster:
+        cluster.block("c", "refuse", sources="ab")
+        for name in "ab":
+            cluster.block(name, "refuse", sources="c")
+        await anyio.sleep(2 * LEASE)
+        cluster.firewall.heal()
+        cluster.block("c", "refuse", sources="ab")  # c is the first to notice
+        await anyio.sleep(3)
+        cluster.firewall.heal()
+        await anyio.sleep(3)
+        assert await cluster.call("a") == set("abc")
+    assert not any("hands over" in message for message in caplog.messages)
+
+
+async def test_node_that_stalls_is_neither_avoided_nor_withdrawn_when_its_handshakes_time_out(running, monkeypatch):
+    duration = Steadiness.duration
+    monkeypatch.setattr(Steadiness, "duration", lambda *args: 0.0 if source.get() == "c" else duration(*args))
+    async with running("abc") as cluster:
+        cluster.block("c", "swallow")
+        await anyio.sleep(4 * LEASE)
+        assert not cluster.withdrawn()
+        assert not any(node._parts.reach.failing for node in cluster.values())
+
+
+async def test_healthy_cluster_logs_nothing_and_opens_few_connections(running, caplog):
+    async with running("abc") as cluster:
+        await anyio.sleep(LEASE)
+        caplog.set_level(logging.INFO)
+        caplog.clear()
+        cluster.firewall.attempts.clear()
+        await anyio.sleep(40)
+        assert max(cluster.firewall.attempts.values()) <= 2 * 3
+        assert [message for message in caplog.messages if "wall clock" not in message] == []
+
+
+async def test_nodes_that_send_no_reports_are_avoided_but_evict_no_node(running):
+    async with running("abc") as cluster:
+        cluster["a"]._parts.actor_parts.service.report_reach = None  # as in 0.5.0
+        cluster.block("c", "refuse")
+        await anyio.sleep(3 * LEASE)
+        assert not cluster.withdrawn()
+        assert await cluster.call("b") == {"a", "b"}
+
+
+# --- a node that keeps crashing ------------------------------------------------------------------
+
+
+async def share_after(cluster, seconds):
+    """Call the durable actors through "a" for a while, and return how many are then on "b"."""
+    for _ in range(2):
+        await anyio.sleep(seconds / 2)
+        for key in KEYS:
+            await cluster["a"].actors.proxy(Stored, key).add()
+    return len(cluster["b"].actors.actors) if "b" in cluster else 0
+
+
+async def restart(cluster, *, is_clean):
+    if is_clean:
+        await cluster["b"].drain()
+    await cluster.stop("b")
+    await share_after(cluster, 1)
+    await cluster.start("b")
+    await cluster["b"].wait_ready()
+
+
+async def test_node_that_has_crashed_twice_gets_actors_only_after_it_has_stayed_up(running, caplog):
+    async with running("ab", is_durable=True) as cluster:
+        share = await share_after(cluster, 1)
+        await restart(cluster, is_clean=False)
+        assert await share_after(cluster, 12) == share > 0
+        await restart(cluster, is_clean=False)
+        assert await share_after(cluster, 50) == 0
+        assert await cluster.call("a") == {"a"}
+        assert await share_after(cluster, 30) == share
+    assert sum("keeps crashing" in message for message in caplog.messages) == 1
+
+
+async def test_clean_restarts_delay_nothing(running):
+    async with running("ab", is_durable=True) as cluster:
+        share = await share_after(cluster, 1)
+        for _ in range(3):
+            await restart(cluster, is_clean=True)
+            assert await share_after(cluster, 12) == share > 0
