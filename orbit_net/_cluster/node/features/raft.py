@@ -298,7 +298,7 @@ class RaftFeature(Feature):
             except RaftError as error:
                 _log.debug("%s", error)
             else:
-                _log.info("%s cannot be reached: Raft leadership was transferred to %s", own, successor)
+                _log.info("%s has withdrawn: Raft leadership was transferred to %s", own, successor)
                 return
 
     async def _hand_over_leadership(self) -> None:

@@ -15,11 +15,12 @@ import anyio.lowlevel
 
 from orbit_net._cluster.directory.placement import can_host
 from orbit_net.errors import OrbitError
-from orbit_net.model import AddressableReference, NodeId, NoKey
+from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
     from orbit_net._cluster.node.directories import JoinedDirectory
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.model import NodeId, NodeInfo
 
 _log: Final = logging.getLogger("orbit_net.node")
 
@@ -36,6 +37,7 @@ class Handover:
     def __init__(self, parts: NodeParts, directory: JoinedDirectory) -> None:
         self._parts = parts
         self._directory = directory
+        self._peers: dict[NodeId, NodeInfo] = {}
         self._swept_for: tuple[tuple[NodeId, ...], frozenset[str]] | None = None
         self._sweep_at = -inf
         self._sweep_delay = _MIN_SWEEP_DELAY
@@ -43,6 +45,7 @@ class Handover:
     async def step(self) -> None:
         """Do what is due. A step that fails is repeated by the next call."""
         parts = self._parts
+        self._update_peers()
         if parts.reach.withdrawn:
             for feature in parts.features:  # first, because the peers may need a leader that they can reach to register
                 await feature.step_aside()
@@ -54,11 +57,16 @@ class Handover:
         else:
             self._swept_for = None
 
+    def _update_peers(self) -> None:
+        """Copy the registrations, and retain those of the reporters: they lose their leases to a blocked leader."""
+        parts = self._parts
+        retained = {peer: self._peers[peer] for peer in parts.reach.reporters if peer in self._peers}
+        self._peers = retained | {info.id: info for info in self._directory.nodes if info.id != parts.node_id}
+
     def _types_of_others(self) -> frozenset[str]:
         """Return this node's types that a reachable peer hosts. The rest stays, and still serves local callers."""
         parts = self._parts
-        unusable = {parts.node_id, *parts.reach.failing}
-        peers = [info for info in self._directory.nodes if info.id not in unusable]
+        peers = [info for peer, info in self._peers.items() if peer not in parts.reach.failing]
         return frozenset(
             name
             for name in parts.actors.actors.addressable_types

@@ -63,6 +63,7 @@ class ReachMonitor(Feature):
         self._lease = parts.config.directory.lease
         self._tick = min(self._lease / _TICKS_PER_LEASE, _MAX_TICK)
         self._gate = ProvenMembers(parts).gate
+        self._dialing = Dialing(parts)
         self._steadiness = Steadiness(0.0)
         self._evidence = Evidence()
         self._withdrawal = Withdrawal(self._lease)
@@ -94,13 +95,13 @@ class ReachMonitor(Feature):
         return self._readiness.stage in (Stage.STARTING, Stage.SERVING)
 
     async def _run(self) -> None:
-        dialing, refused = Dialing(self._parts), self._refused()
-        async with dialing.channels, anyio.create_task_group() as checks:
+        refused = self._refused()
+        async with self._dialing.channels, anyio.create_task_group() as checks:
             while True:
                 now = anyio.current_time()
                 self._steadiness.tick(now, now + self._tick, is_overloaded=self._refused() > refused)
                 refused = self._refused()
-                self._update_probes(dialing)
+                self._update_probes()
                 self._update_peers(now)
                 if self._is_running:
                     self._update_withdrawal(now)
@@ -122,14 +123,12 @@ class ReachMonitor(Feature):
         """Return the other nodes. Raft members count without a lease too, which an unreachable leader costs them."""
         parts, targets = self._parts, {}
         if parts.config.has_raft:
-            for node, address in parts.members.addresses().items():
-                if parts.members.is_member(node):
-                    targets[node] = address
+            targets = {node: at for node, at in parts.members.addresses().items() if parts.members.is_member(node)}
         targets |= {info.id: info.target for info in self._directory.nodes}
         targets.pop(parts.node_id, None)
         return targets
 
-    def _update_probes(self, dialing: Dialing) -> None:
+    def _update_probes(self) -> None:
         targets = self._targets()
         for peer, probe in list(self._probes.items()):
             if targets.get(peer) != probe.target:
@@ -139,7 +138,7 @@ class ReachMonitor(Feature):
                 self._logged.discard(peer)
                 self._abandoned.discard(peer)
         for peer in targets.keys() - self._probes.keys():
-            self._probes[peer] = Probe(self._parts.node_id, peer, targets[peer], dialing)
+            self._probes[peer] = Probe(self._parts.node_id, peer, targets[peer], self._dialing)
 
     async def _check(self, probe: Probe) -> None:
         started = anyio.current_time()

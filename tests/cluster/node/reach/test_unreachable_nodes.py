@@ -15,6 +15,7 @@ from orbit_net.actors import Actor
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.testing import virtual_time
+from support.certificates import Authority
 from support.etcd_server import free_ports
 from support.firewall import Firewall, source
 
@@ -57,7 +58,8 @@ class Cluster(dict):
 
     def __init__(self, names, kind, tasks, firewall):
         self.firewall, self.tasks = firewall, tasks
-        self.doubled, self.activations, self.is_durable = [], 0, False
+        self.doubled, self.activations = [], 0
+        self.is_durable, self.security = False, {}
         self.ports = dict(zip(names + "s", free_ports(len(names) + 1), strict=True))
         self._names, self._kind, self._stops = names, kind, {}
 
@@ -68,7 +70,7 @@ class Cluster(dict):
         node = {"name": name, "listen": self.address(name), "data": MEMORY, **keys}
         if name != "s" and self._kind == "etcd":
             directory = {"kind": "etcd", "endpoints": [self.address("s")], "prefix": "/application"}
-            return NodeConfig.load(environment={}, node=node, directory=directory)
+            return NodeConfig.load(environment={}, node=node, directory=directory, security=self.security)
         peers = {one: self.address(one) for one in (name if name == "s" else self._names)}
         return NodeConfig.load(environment={}, node=node, peers=peers, directory={"kind": "raft"}, raft=COARSE_RAFT)
 
@@ -144,10 +146,10 @@ def running(monkeypatch):
     monkeypatch.setattr(to_thread, "run_sync", inline)
 
     @asynccontextmanager
-    async def running(names, kind="etcd", *, later="", is_durable=False):
+    async def running(names, kind="etcd", *, later="", is_durable=False, security=None):
         async with virtual_time(), anyio.create_task_group() as tasks:
             cluster = Cluster(names + later, kind, tasks, Firewall(monkeypatch))
-            cluster.is_durable = is_durable
+            cluster.is_durable, cluster.security = is_durable, security or {}
             for name in "s" * (kind == "etcd") + names:
                 await cluster.start(name)
             await within(60, lambda: not any(map(cluster.not_ready, names)))
@@ -299,8 +301,12 @@ async def test_node_that_stalls_is_neither_avoided_nor_withdrawn_when_its_handsh
         assert not any(node._parts.reach.failing for node in cluster.values())
 
 
-async def test_healthy_cluster_logs_nothing_and_opens_few_connections(running, caplog):
-    async with running("abc") as cluster:
+async def test_healthy_cluster_logs_nothing_and_opens_few_connections(running, caplog, tmp_path):
+    authority = Authority()
+    files = {key: str(path) for key, path in authority.issue().write(tmp_path).items()}
+    (tmp_path / "ca.pem").write_bytes(authority.pem)
+    files["ca"] = str(tmp_path / "ca.pem")
+    async with running("abc", security={**files, "secrets": ["s" * 16]}) as cluster:
         await anyio.sleep(LEASE)
         caplog.set_level(logging.INFO)
         caplog.clear()
