@@ -33,6 +33,8 @@ from orbit_net.model import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.actor_server import ActorServer
     from orbit_net._cluster.actors.call_order import Trail
@@ -84,6 +86,11 @@ def _along(here: NodeId, targets: tuple[NodeId, ...]) -> Target | Failure | None
     if here in rest:
         return Failure(f"the route comes back to {here}, which is a loop")
     return RoutedUnicast(rest) if len(rest) > 1 else Unicast(rest[0])
+
+
+def _retries(reply_to: ReplyTo) -> bool:
+    """Return whether the sender is a node or a cluster client, which retries a rejected invocation."""
+    return isinstance(reply_to, Received) and reply_to.source is not None
 
 
 class OwnerSearch:
@@ -139,6 +146,8 @@ class InvocationRouter:
         """The actor types that this node leaves to its peers, because it cannot use its state store."""
         self.unreachable: frozenset[str] = frozenset()
         """The actor types that this node leaves to its peers, because they cannot connect to it."""
+        self.lookup_rejection: Callable[[float], str | None] | None = None
+        """Given a peer's or client's deadline, returns why its invocation must not wait for a lookup, or None."""
         self._node_id = node_id
         self._lookup = directory
         self._links = links
@@ -219,7 +228,8 @@ class InvocationRouter:
         # Preserve the order of one actor's invocations: queue behind a pending lookup, even if the owner is now cached.
         waiting = self.unresolved.get(reference)
         if waiting is not None:
-            waiting.add(invocation, reply_to, attempts)
+            if not self._rejects_lookup(invocation, reply_to, attempts):
+                waiting.add(invocation, reply_to, attempts)
             return
         owner = self._lookup.cached_owner(reference)
         # The cached owner has just forwarded this, so the cache is stale. Trusting it would create a loop.
@@ -230,11 +240,30 @@ class InvocationRouter:
             reply_to.answer(Failure("the node is not running"))
         # The cache is good enough for forwarding, but not for activating: another node may own the actor by now.
         elif owner is None or (owner == self._node_id and not self.may_activate(reference)):
+            if self._rejects_lookup(invocation, reply_to, attempts):
+                return
             waiting = self.unresolved[reference] = OwnerSearch(invocation.declined)
             waiting.add(invocation, reply_to, attempts)
             self._tasks.start_soon(self._resolve, invocation)
         else:
             self._give(owner, None, invocation, reply_to, attempts)
+
+    def _rejects_lookup(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> bool:
+        """Reject an invocation that must not wait for a lookup, and return whether it was rejected."""
+        if self.lookup_rejection is None or not _retries(reply_to):
+            return False
+        reason = self.lookup_rejection(reply_to.until)
+        if reason is not None:
+            self._reject(invocation, reply_to, attempts, reason)
+        return reason is not None
+
+    def reject_unresolved(self, reason: str) -> None:
+        """Reject the invocations that wait for a lookup, if their senders can retry on another node."""
+        for search in list(self.unresolved.values()):
+            rejected = [one for one in search.waiting if _retries(one[1])]
+            search.waiting = [one for one in search.waiting if not _retries(one[1])]
+            for invocation, reply_to, attempts in rejected:
+                self._reject(invocation, reply_to, attempts, reason)
 
     def discard_trails(self, node: NodeId) -> None:
         """Let later invocations overtake those that were forwarded to a failed node."""

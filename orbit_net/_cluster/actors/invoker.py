@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.directory.lookup import Lookup
-    from orbit_net.model import AddressableReference, Invocation, NodeId, Target
+    from orbit_net.model import AddressableReference, Content, Invocation, NodeId, Target
 
 
 _MAX_CALLEES: Final = 1_024
@@ -253,7 +253,7 @@ class Invoker:
         """Back off before a retry, at most until the deadline."""
         if observed.actors is not None:
             emit_retry(invocation, attempts, reason)
-        delay = min(self.settings.backoff.delay(attempts, self._random), until - anyio.current_time())
+        delay = min(self._retry_delay(attempts, reason), until - anyio.current_time())
         wakeup = anyio.Event()
         if not self._running:
             wakeup.set()
@@ -263,6 +263,9 @@ class Invoker:
                 await wakeup.wait()
         finally:
             del self._backing_off[wakeup]
+
+    def _retry_delay(self, attempts: int, reason: OrbitError) -> float:
+        return self.settings.backoff.delay(attempts, self._random)
 
     def _check(
         self, invocation: Invocation, until: float, last: OrbitError | None, earliest: float, *, may_have_run: bool
@@ -330,6 +333,7 @@ class Invoker:
             self._note_error(place.route, pending.error)
         elif place.route[1] is not None and is_interruption(value):
             line.note_rejection(pending.message.attempts, self._links.timers)
+            self._note_rejection(place.route, value)
             if isinstance(value, Failure) and value.description.endswith(UNDRAINED):
                 line.release()
         return pending
@@ -471,6 +475,9 @@ class Invoker:
 
     def _note_error(self, route: Route, error: OrbitError) -> None:
         """Record that an attempt got no response. A node leaves that to its directory."""
+
+    def _note_rejection(self, route: Route, response: Content | None) -> None:
+        """Record that the next node could not deliver an attempt. A node leaves that to its directory."""
 
     async def _in_time(self, until: float, ask: Callable[[Any], Awaitable[Any]], about: object) -> Any:
         with anyio.CancelScope(deadline=until):

@@ -50,6 +50,9 @@ LINK_FULL: Final = "the link to "
 UNDRAINED: Final = " has stopped without draining"
 """The end of the description of a ``Failure`` from a forwarding node whose next hop has failed."""
 
+NOT_JOINED: Final = " cannot look up actors: "
+"""Stands between a node's ID and the cause, in a ``Failure`` from a node that is not in the actor directory."""
+
 BLOCKED: Final = "the method blocked the event loop until its node lost its lease"
 """The description of a LOST invocation that may stop the next node too."""
 

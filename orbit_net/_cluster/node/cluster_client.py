@@ -16,10 +16,11 @@ from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link import NodeLink
 from orbit_net._cluster.actors.node import ActorNode
+from orbit_net._cluster.actors.reply_to import NOT_JOINED
 from orbit_net._cluster.directory.static import StaticNodeResolver
 from orbit_net._cluster.state.listing import KeyIterator
 from orbit_net.errors import ConfigurationError, OrbitError, OrbitTimeout, RpcError
-from orbit_net.model import NodeId
+from orbit_net.model import Failure, NodeId
 from orbit_net.proto.orbit.node import ListActorsRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import AddressableReference, Int32Key, Key
+    from orbit_net.model import AddressableReference, Content, Int32Key, Key
     from orbit_net.security import ClusterSecurity
 
 Actor = TypeVar("Actor")
@@ -46,6 +47,11 @@ _PROBE_PAUSE: Final = 2.0
 _SILENCE: Final = 0.2
 """Seconds without a response, after a timeout or a failed check, until a node counts as failed. The timeout alone may
 be that of one slow actor, which must not reorder the invocations of others."""
+_AVOIDED: Final = 2.0
+"""Seconds for which a node that is not in the directory is avoided. Trying it again costs a round trip and a retry."""
+_JOIN_POLL: Final = 0.25
+"""The longest backoff, in seconds, after such a node's rejection. If it is the only node, a longer one could outlast
+the deadline of an invocation although the node has joined in time."""
 _TRY_ANOTHER: Final = (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.UNIMPLEMENTED)
 
 
@@ -53,6 +59,7 @@ class _GatewayInvoker(Invoker):
     """Sends each invocation to one of the given nodes, which forwards it if the actor is elsewhere.
 
     It prefers the node that last ran the actor, and avoids a node from its first failure until it responds again.
+    It also avoids a node that has just rejected an invocation because it is not in the actor directory.
     """
 
     def use(self, gateways: Sequence[NodeLink], tasks: TaskOwner) -> None:
@@ -61,6 +68,8 @@ class _GatewayInvoker(Invoker):
         self._responding: dict[NodeLink, NodeId] = {}
         self._silent: dict[NodeLink, float] = {}
         """The nodes that have not responded since a timeout or a failed check, with the time of that."""
+        self._not_joined: dict[NodeLink, float] = {}
+        """The nodes that are not in the directory, with the time until which they are avoided."""
         self._check_now = {link: Signal() for link in gateways}
         self._owners: BoundedDict[AddressableReference, NodeLink] = BoundedDict(_CACHED_OWNERS)
 
@@ -77,8 +86,17 @@ class _GatewayInvoker(Invoker):
 
     @property
     def targets(self) -> list[str]:
-        """The addresses of the nodes, first those that respond."""
-        return [link.target for link in sorted(self._gateways, key=lambda link: link not in self._responding)]
+        """The addresses of the nodes, first those that work."""
+        candidates = self._candidates()
+        return [link.target for link in sorted(self._gateways, key=lambda link: link not in candidates)]
+
+    def _candidates(self) -> Sequence[NodeLink]:
+        """Return the nodes that respond and have joined, or else those that respond, or else all."""
+        if self._not_joined:
+            now = anyio.current_time()
+            self._not_joined = {link: until for link, until in self._not_joined.items() if now < until}
+        working = [link for link in self._responding if link not in self._not_joined]
+        return working or list(self._responding) or self._gateways
 
     async def _probe(self, link: NodeLink) -> None:
         """Keep checking the node: one that is paused or cut off does not close its connection."""
@@ -95,8 +113,8 @@ class _GatewayInvoker(Invoker):
 
     def _cached_route(self, reference: AddressableReference, via: Sequence[NodeId], attempts: int) -> Route:
         link = self._owners.get(reference)
-        if link is None or attempts or link not in self._responding:
-            candidates = list(self._responding) or self._gateways
+        if link is None or attempts or link not in self._responding or link in self._not_joined:
+            candidates = self._candidates()
             link = candidates[(hash(reference) + attempts) % len(candidates)]
         return None, link
 
@@ -131,6 +149,18 @@ class _GatewayInvoker(Invoker):
         if isinstance(error, OrbitTimeout):
             self._silent.setdefault(link, anyio.current_time())
             self._check_now[link].set()
+
+    def _note_rejection(self, route: Route, response: Content | None) -> None:
+        _, link = route
+        if link is None or link not in self._responding or not isinstance(response, Failure):
+            return
+        # The rejection may also come from a node to which this one has forwarded the invocation.
+        if response.description.startswith(f"{self._responding[link]}{NOT_JOINED}"):
+            self._not_joined[link] = anyio.current_time() + _AVOIDED
+
+    def _retry_delay(self, attempts: int, reason: OrbitError) -> float:
+        delay = super()._retry_delay(attempts, reason)
+        return min(delay, _JOIN_POLL) if NOT_JOINED in str(reason) else delay
 
 
 class _ClientNode(ActorNode):
@@ -251,6 +281,7 @@ def connect(
     """Return a client that invokes the actors of a cluster. :func:`orbit_net.sync.connect` is the blocking form.
 
     One reachable node is enough to reach every actor. Listing all of them saves a hop, and survives any failure.
+    A node that has not joined the cluster rejects an invocation without executing it, and the client tries another.
 
     Args:
         targets: The addresses of nodes, as a list or separated by commas.

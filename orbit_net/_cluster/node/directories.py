@@ -143,6 +143,11 @@ class JoinedDirectory:
         await self._resolver.aclose()
 
     @property
+    def has_joined(self) -> bool:
+        """Whether this node has ever registered. It may have lost its lease since."""
+        return self._joined
+
+    @property
     def trouble(self) -> str | None:
         """Why this node is not in the directory, or None if it is."""
         if not self._joined:

@@ -22,6 +22,7 @@ from orbit_net._cluster.actors.actor_type import is_typed
 from orbit_net._cluster.node.client_gate import ClientGate, warn_if_unprotected
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
+from orbit_net._cluster.node.join_gate import JoinGate
 from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
 from orbit_net._cluster.node.reach.monitor import ReachMonitor
@@ -293,6 +294,10 @@ class OrbitNode(Openable):
         self._parts.store.set_address(info.target)
         if isinstance(self.directory, PeerDirectory):
             await self.directory.join(info)  # a static directory never blocks
+        else:
+            gate = JoinGate(self._parts, self.directory, self._readiness)
+            self._parts.actor_parts.router.lookup_rejection = gate.rejection
+            self._tasks.start_soon(gate.run)
         _log.info("%s is listening on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})
         if self._authenticates:
             warn_if_unprotected(self._parts)

@@ -1,0 +1,56 @@
+"""Rejects invocations as not executed while a node is not in the actor directory, so that callers try another node.
+
+Such a node listens and identifies itself, but its lookups wait for a directory that it may never reach. An invocation
+that waited with them would time out, and its caller could not know that it has not run.
+
+Only invocations that need a lookup are rejected: a node without a lease still forwards to the owners that it has
+cached. The router exempts senders without a node ID, such as ``orbit-net invoke`` and Orbit-RS, which do not retry.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._cluster.actors.reply_to import NOT_JOINED
+from orbit_net._cluster.node.readiness import Stage
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.node.directories import JoinedDirectory
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.readiness import Readiness
+
+_GRACE: Final = 1.0
+"""Seconds after its start for which a node lets invocations wait. A healthy node joins sooner, election included."""
+
+
+class JoinGate:
+    """Decides whether a node's router rejects the invocations that need the directory."""
+
+    def __init__(self, parts: NodeParts, directory: JoinedDirectory, readiness: Readiness) -> None:
+        self._node_id = parts.node_id
+        self._router = parts.actor_parts.router
+        self._directory = directory
+        self._readiness = readiness
+        self._grace_ends = anyio.current_time() + _GRACE
+
+    def rejection(self, deadline: float) -> str | None:
+        """Return why an invocation with this deadline is rejected, or None if it may wait for a lookup."""
+        if self._directory.trouble is None:
+            return None
+        if self._directory.has_joined:
+            if self._readiness.stage in (Stage.LEAVING, Stage.GONE):
+                return None  # it has revoked its lease, and forwards its last invocations
+        elif anyio.current_time() < self._grace_ends <= deadline - _GRACE:  # there is time for another node afterwards
+            return None
+        return self._reason()
+
+    def _reason(self) -> str:
+        return f"{self._node_id}{NOT_JOINED}{self._directory.trouble}"
+
+    async def run(self) -> None:
+        """Reject the invocations that have waited in vain for the node to join."""
+        await anyio.sleep_until(self._grace_ends)
+        if not self._directory.has_joined:
+            self._router.reject_unresolved(self._reason())
