@@ -122,7 +122,7 @@ class Activation:
         self.phase = Phase.ALIVE
         self.quiet_since: float | None = None
         self.is_moving = False
-        self.mailbox = Mailbox(report_shed)
+        self.mailbox = Mailbox(report_shed, report_expired)
         self.late: list[Turn] = []
         self._settings = settings
         self.clock = current_backend().clock
@@ -681,9 +681,21 @@ def _record(turn: Turn, work: Work, ticket: Ticket | None) -> None:
 
 
 def report_shed(turn: Turn) -> None:
-    """Count a turn that has waited too long for its actor."""
-    reference = turn.invocation.reference
-    current_pacer().report_shed(f"{reference.addressable_type}.{turn.invocation.method}", "its actor is busy")
+    """Count a turn that has waited too long for its overloaded actor."""
+    current_pacer().report_shed(_method_name(turn), "its actor is busy")
+
+
+def report_expired(turn: Turn) -> None:
+    """Count a turn that has expired before its start, for a cause that its actor does not know."""
+    pacer = current_pacer()
+    if pacer.is_counting:
+        pacer.report_shed(_method_name(turn), "the event loop is busy")
+    else:
+        pacer.report_expired(_method_name(turn))
+
+
+def _method_name(turn: Turn) -> str:
+    return f"{turn.invocation.reference.addressable_type}.{turn.invocation.method}"
 
 
 def _report(turn: Turn) -> InvocationReport | None:

@@ -67,18 +67,22 @@ class Turn(NamedTuple):
 
 
 class Mailbox:
-    """A FIFO queue. ``on_shed`` is called for each invocation that expires in it or is shed.
+    """A FIFO queue. ``on_shed`` is called for each invocation that it sheds, or that expires while it is shedding.
 
     Under sustained overload the oldest invocation has almost no time left, so every response would be late. Once
     invocations keep expiring, a :class:`WaitLimit` therefore sheds from the head, until the mailbox is empty.
+
+    Until then an expiry is no evidence of overload: one save or nested call that waits for a lost packet has the same
+    effect. ``on_expired``, if given, is called for those instead.
     """
 
-    __slots__ = ("_limits", "_on_shed", "_taken", "turns")
+    __slots__ = ("_limits", "_on_expired", "_on_shed", "_taken", "turns")
 
-    def __init__(self, on_shed: Callable[[Turn], None]) -> None:
+    def __init__(self, on_shed: Callable[[Turn], None], on_expired: Callable[[Turn], None] | None = None) -> None:
         self.turns: deque[Turn] = deque()
         """The queued invocations in arrival order."""
         self._on_shed = on_shed
+        self._on_expired = on_expired or on_shed
         self._limits: dict[Kind, WaitLimit] | None = None
         """None unless an invocation has expired since the mailbox was last empty."""
         self._taken: tuple[Turn, float] | None = None
@@ -122,14 +126,21 @@ class Mailbox:
             return False
         if now < getattr(turn.reply_to, "until", math.inf):  # faster than turn.deadline
             return True
-        self._on_shed(turn)
+        self._report_expiry(turn)
         turn.reply_to.answer(_LATE)
         return False
 
     def _drop(self, turn: Turn, now: float) -> None:
         if has_timed_out(now - turn.arrived, turn.timeout):
-            self._on_shed(turn)
+            self._report_expiry(turn)
         dropped(turn.reply_to)
+
+    def _report_expiry(self, turn: Turn) -> None:
+        limit = None if self._limits is None else self._limits.get(_kind(turn))
+        if limit is not None and limit.is_active:
+            self._on_shed(turn)
+        else:
+            self._on_expired(turn)
 
     def _record(self, turn: Turn, now: float, outcome: Outcome) -> None:
         if self._limits is None:

@@ -47,13 +47,15 @@ _WARNED_DELAY: Final = 0.25
 """Seconds of queue delay from which a node's report warns."""
 _WARNED_FOR: Final = 5.0
 """Seconds for which a node's report warns after a call was shed, so that a monitor that polls sees it."""
+_EXPIRY_CAUSES: Final = "packet loss, a slow state store, slow methods or a burst of calls"
 
 
 class Pacer(StartQueue):
     """The start queue of one event loop, and the state that the calls on that loop share.
 
     Attributes:
-        shed: The number of calls that were refused, or that expired in a queue.
+        shed: The number of calls that were refused, or that expired in a queue, because of overload.
+        expired: The number of actors' turns that expired before their start without evidence of overload.
         spent: The seconds of all timed steps in this pass.
         ready_since: The earliest stopwatch time from which the running task can have been ready, or infinity unless the
             loop is busy. That is two passes ago: one pass notices a timer or a socket, and the next runs the task.
@@ -66,6 +68,7 @@ class Pacer(StartQueue):
         super().__init__()
         self.backend = backend
         self.shed = 0
+        self.expired = 0
         self.spent = 0.0
         self.ready_since = inf
         self.is_counting = False
@@ -78,6 +81,8 @@ class Pacer(StartQueue):
         self._is_deferred = False
         self._shed_at = -inf
         self._shed_log = LogRateLimiter(OUTAGE)
+        self._expired_at = -inf
+        self._expired_log = LogRateLimiter(OUTAGE)
         self._blocking_log = KeyedLogRateLimiter()
 
     async def wait(
@@ -195,11 +200,21 @@ class Pacer(StartQueue):
             text = "overloaded: shed %d calls, the last of %s because %s; the queue delay is %.2f s"
             _log.warning(text, count, name, cause, self.delay(now))
 
+    def report_expired(self, name: str) -> None:
+        """Count and log a turn that expired before its start, although the event loop was not busy."""
+        self.expired += 1
+        now = self._expired_at = self.backend.clock()
+        if count := self._expired_log.count(now):
+            text = "%d calls expired waiting for their actors, the last of %s; check for %s"
+            _log.warning(text, count, name, _EXPIRY_CAUSES)
+
     def warnings(self) -> list[str]:
-        """Return a line for a node's report, while work waits long or has recently been shed."""
+        """Return a line for a node's report, while work waits long, or has recently been shed or has expired."""
         now = self.backend.clock()
         if self.delay(now) < _WARNED_DELAY and now - self._shed_at > _WARNED_FOR:
-            return []
+            if now - self._expired_at > _WARNED_FOR:
+                return []
+            return [f"{self.expired} calls expired waiting for their actors so far; check for {_EXPIRY_CAUSES}"]
         return [
             f"overloaded: queue delay {self.delay(now):.2f} s, {len(self.waiting)} calls wait, {self.shed} shed so far"
         ]

@@ -3,6 +3,7 @@
 import anyio
 import pytest
 
+from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.errors import OrbitError, OrbitTimeout, Overloaded
 from orbit_net.messaging import ActorSettings, LinkSettings
 from orbit_net.testing import virtual_time
@@ -76,6 +77,7 @@ async def test_overloaded_actor_mostly_runs_calls_that_have_not_timed_out(near):
                 await anyio.sleep(PACE)
         assert storm.errors
         assert storm.answered > 0.5 * Slow.turns
+        assert current_pacer().warnings()[0].startswith("overloaded")
 
 
 @pytest.mark.parametrize("near", [True, False])
@@ -162,3 +164,24 @@ async def test_call_waits_for_capacity_or_times_out_when_all_nodes_are_full():
         assert (len(one.actors), len(two.actors)) == (1, 1)
         with pytest.raises(OrbitTimeout):
             await caller.ref("Ledger", fourth, timeout=0.05).invoke("add", 1)
+
+
+async def test_calls_that_expire_behind_one_stalled_turn_are_not_reported_as_overload(caplog):
+    async with virtual_time(), cluster("n1", hang=3_600, settings=LinkSettings()) as ([node], _):
+        Ledger.gates["g"], pacer = anyio.Event(), current_pacer()
+        shed = pacer.shed
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(node.ref("Ledger", "a").invoke, "wait", "g")
+            await until(lambda: Ledger.log)
+            await anyio.sleep(10)
+            for _ in range(5):
+                with pytest.raises(OrbitTimeout):
+                    await node.ref("Ledger", "a", timeout=1.0).invoke("add", 1)
+            Ledger.gates["g"].set()
+        await anyio.sleep(0.1)
+        [warning] = pacer.warnings()
+        assert "calls expired waiting for their actors so far; check for packet loss" in warning
+        assert pacer.shed == shed
+        assert "overloaded" not in caplog.text
+        await anyio.sleep(10)
+        assert pacer.warnings() == []

@@ -14,7 +14,7 @@ from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._cluster.actors.activation import Phase, report_shed
+from orbit_net._cluster.actors.activation import Phase, report_expired
 from orbit_net._cluster.actors.actor_stats import emit_reminder
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import decisions, repair_turns
@@ -401,7 +401,7 @@ class DurableRunner:
             self._activation.wake()
             return snapshot
         if self._now() >= turn.deadline:
-            report_shed(turn)
+            report_expired(turn)
             return OVERLOADED
         context = self._context((turn,), snapshot.document, header)
         try:
