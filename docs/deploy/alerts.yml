@@ -60,6 +60,38 @@ groups:
           description: There are as many connections as ConnectionLimits allows, or TLS handshakes fail. The log of the server says which.
   - name: orbit_net clusters
     rules:
+      - alert: OrbitNoNodeServes
+        expr: max by (job) (orbit_node_serving) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} can serve calls"
+          description: "'orbit-net status' shows each node's reason. See 'No node can serve' in the runbook."
+      - alert: OrbitNodeUnreachable
+        expr: max by (job, orbit_node) (orbit_node_unreachable) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The other nodes of {{ $labels.job }} cannot connect to {{ $labels.orbit_node }}, so it takes no work"
+          description: Check its advertised address and its firewall. See 'Nodes that cannot reach each other' in the runbook.
+      - alert: OrbitNodeCannotReachPeers
+        expr: max by (job, orbit_node) (orbit_node_failing_peers) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.orbit_node }} of {{ $labels.job }} cannot connect to {{ $value }} of the other nodes"
+          description: "'orbit-net status' names them. See 'Nodes that cannot reach each other' in the runbook."
+      - alert: OrbitRaftVoterMissing
+        expr: max by (job) (orbit_node_missing_voters) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} of the Raft voters of {{ $labels.job }} are stopped or cut off"
+          description: Stop no other node. 'orbit-net status' names them; start them, or remove them from the cluster.
       - alert: OrbitRaftNoLeader
         expr: max by (job) (orbit_raft_leads) == 0
         for: 30s

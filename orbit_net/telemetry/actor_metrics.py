@@ -12,6 +12,7 @@ from orbit_net.observe import (
     InvocationRerouted,
     InvocationRetried,
     NodeChanged,
+    NodeChecked,
     OwnerChanged,
     ReminderFired,
     SaveEnded,
@@ -53,6 +54,17 @@ _STORE: Final = gauge(
 _ROLLBACKS: Final = counter(
     "orbit.state.store.rollbacks", "{rollback}", ("orbit.node",), "Times that the state store lost acknowledged saves"
 )
+_SERVING: Final = gauge("orbit.node.serving", "{node}", ("orbit.node",), "1 while a node can serve calls, else 0")
+_UNREACHABLE: Final = gauge(
+    *("orbit.node.unreachable", "{node}", ("orbit.node",)),
+    "1 while a node takes no work because the other nodes cannot connect to it",
+)
+_FAILING_PEERS: Final = gauge(
+    "orbit.node.failing_peers", "{node}", ("orbit.node",), "Other nodes to which a node's connections fail"
+)
+_MISSING_VOTERS: Final = gauge(
+    "orbit.node.missing_voters", "{node}", ("orbit.node",), "Raft voters that are not in a node's directory"
+)
 
 INSTRUMENTS: Final = (
     _ACTIVE,
@@ -67,10 +79,14 @@ INSTRUMENTS: Final = (
     _REMINDERS,
     _STORE,
     _ROLLBACKS,
+    _SERVING,
+    _UNREACHABLE,
+    _FAILING_PEERS,
+    _MISSING_VOTERS,
 )
 KINDS: Final = (
     *(ActorActivated, ActorDeactivated, InvocationEnded, InvocationRefused, InvocationRerouted, InvocationRetried),
-    *(NodeChanged, OwnerChanged, ReminderFired, SaveEnded, StoreChecked),
+    *(NodeChanged, NodeChecked, OwnerChanged, ReminderFired, SaveEnded, StoreChecked),
 )
 
 
@@ -101,5 +117,10 @@ def count_actor(event: Event, tallies: Tallies) -> None:
             for cause in ("unavailable", "unwritable", "wrong_store"):
                 tallies.set(_STORE, event.node, cause, number=event.outcome == cause)
             tallies.add(_ROLLBACKS, event.node, number=event.rolled_back)
+        case NodeChecked():
+            tallies.set(_SERVING, event.node, number=event.serves)
+            tallies.set(_UNREACHABLE, event.node, number=event.unreachable)
+            tallies.set(_FAILING_PEERS, event.node, number=event.failing_peers)
+            tallies.set(_MISSING_VOTERS, event.node, number=event.missing_voters)
         case NodeChanged():
             tallies.set(_NODE, event.node, number=event.status == "ACTIVE")

@@ -51,6 +51,11 @@ def raft(name, node):
     return f'orbit_raft_{name}{{job="shop", instance="{node}", orbit_node="{node}"}}'
 
 
+def checks(name, values):
+    """Return a series of each node, whose names are the keys of ``values``."""
+    return {f'orbit_node_{name}{{job="shop", instance="{one}", orbit_node="{one}"}}': values[one] for one in values}
+
+
 def doubts(name=""):
     """Return the series of a participant."""
     return f'orbit_transactions_in_doubt{name}{{job="shop", instance="a", orbit_node="a"}}'
@@ -82,6 +87,18 @@ CASES = {
         {raft("leads", "a"): "0x40", raft("leads", "b"): "0x40", raft("knows_leader", "b"): "0x40"},
         {"OrbitRaftNoLeader", "OrbitRaftNodeAlone"},
     ),
+    "a rolling restart": (
+        checks("serving", {"a": "1x40", "b": "0x40"})
+        | checks("failing_peers", {"a": "0x29 1 0x9"})
+        | checks("missing_voters", {"a": "0x25 1x15"}),
+        set(),
+    ),
+    "a total outage": (checks("serving", {"a": "0x40", "b": "0x40"}), {"OrbitNoNodeServes"}),
+    "a blocked port": (
+        checks("unreachable", {"a": "1x40"}) | checks("failing_peers", {"b": "1x40"}),
+        {"OrbitNodeUnreachable", "OrbitNodeCannotReachPeers"},
+    ),
+    "a stopped voter": (checks("missing_voters", {"a": "1x40"}), {"OrbitRaftVoterMissing"}),
     "elections": ({raft("term", "a"): "1+1x40"}, {"OrbitRaftElections"}),
     "a slow state machine": ({raft("apply_lag", "a"): "2000x40"}, {"OrbitRaftApplyLag"}),
     "a doubt": ({doubts(): "1x40", doubts("_since_seconds"): "60x40"}, {"OrbitTransactionsInDoubt"}),

@@ -149,6 +149,23 @@ class StoreChecked(Event):
 
 @set_module("orbit_net.observe")
 @event
+class NodeChecked(Event):
+    """An ``OrbitNode`` checked its part in the cluster, as it does every second.
+
+    ``unreachable`` is whether it has withdrawn because the other nodes cannot connect to it. ``failing_peers`` counts
+    the nodes to which its connections fail, and ``missing_voters`` the Raft voters that are not in its directory.
+    """
+
+    topics: ClassVar = ("actors",)
+    node: str
+    serves: bool
+    unreachable: bool
+    failing_peers: int
+    missing_voters: int
+
+
+@set_module("orbit_net.observe")
+@event
 class ReminderFired(Event):
     """The turn of a reminder finished. It started ``late`` seconds after the reminder was due.
 

@@ -19,6 +19,7 @@ from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._cluster.actors.actor_type import is_typed
+from orbit_net._cluster.node.checks import publish_checks
 from orbit_net._cluster.node.client_gate import ClientGate, warn_if_unprotected
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
@@ -308,6 +309,7 @@ class OrbitNode(Openable):
             self._tasks.start_soon(self._parts.store.guard.run, self._store_host)
         self._tasks.start_soon(self._join, info)
         self._tasks.start_soon(self._parts.unhosted.run)
+        self._tasks.start_soon(publish_checks, self._parts, self._readiness)
 
     async def _open_store(self) -> None:
         """Open the state store. One that is down may come up later, so only a wrong or unusable one is an error."""

@@ -95,6 +95,11 @@ class Readiness:
             found.append(reason)
         return found + self._not_redundant()
 
+    @property
+    def serves(self) -> bool:
+        """Whether the node can serve calls. A learner can, although it is not ready."""
+        return self.reasons() == self._not_redundant()
+
     def _not_redundant(self) -> list[str]:
         features = self._parts.features if self.stage is Stage.SERVING else ()
         return [reason for feature in features if (reason := feature.not_redundant())]

@@ -5,20 +5,25 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
+import anyio
+
 import orbit_net
 from orbit_net._base.lru import BoundedDict
+from orbit_net._cluster.node.directories import PeerDirectory
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net._cluster.node.schemas import schema_warnings, schemas_of
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.observe import BreakerStateChanged, Observation, SubchannelChanged, observe
 from orbit_net.proto.orbit.node import (
     ActorReport,
+    FailingPeerReport,
     GetReportResponse,
     LatencyReport,
     LinkReport,
     MemberReport,
     MethodReport,
     NodePhase,
+    ReachReport,
     StoreReport,
     TransactionReport,
 )
@@ -98,6 +103,8 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         uptime=uptime,
         phase=_PHASES[readiness.stage],
         not_ready=readiness.reasons(),
+        serves=readiness.serves,
+        reach=_reach(parts),
         warnings=parts.unhosted.warnings()
         + current_pacer().warnings()
         + schema_warnings(parts)
@@ -113,6 +120,18 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         feature.report(report)
     report.degraded += [] if guard is None else guard.health.degraded()
     return report
+
+
+def _reach(parts: NodeParts) -> ReachReport | None:
+    if isinstance(parts.directory, PeerDirectory):  # nothing checks its peers
+        return None
+    now = anyio.current_time()
+    addresses = parts.members.addresses() | {info.id: info.target for info in parts.directory.nodes}
+    failing = [
+        FailingPeerReport(node_id=peer.key, address=addresses.get(peer, ""), seconds=now - since)
+        for peer, since in sorted(parts.reach.failing.items())
+    ]
+    return ReachReport(failing=failing, withdrawn=parts.reach.withdrawn)
 
 
 def _store(guard: StoreGuard) -> StoreReport:

@@ -4,7 +4,7 @@ import json as json_format
 import sys
 from dataclasses import asdict
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Final
 
 import anyio
 import typer
@@ -13,6 +13,7 @@ from rich.console import Console
 from orbit_net._cluster.silence import PeerKind
 from orbit_net._tools.cli.cluster import NodeList
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
+from orbit_net._tools.cli.cluster.connectivity import STARTUP, may_serve_soon
 from orbit_net._tools.cli.cluster.overview import Overview, overview
 from orbit_net._tools.cli.cluster.picture import heading_line, table_lines
 from orbit_net._tools.cli.cluster.watch import ClusterWatch
@@ -26,6 +27,9 @@ Targets = Annotated[
 Patience = Annotated[float, typer.Option(min=0.001, metavar="SECONDS", help="The timeout of each status request.")]
 """The type of the parameter ``patience``."""
 
+_REPOLL: Final = 0.5
+"""Seconds between polls with ``--interval 0``, while the command waits for a node that is slow or starting."""
+
 
 def run(
     targets: Targets,
@@ -35,12 +39,14 @@ def run(
         float, typer.Option(min=0, metavar="SECONDS", help="Poll twice, this far apart, for rates; 0: poll once.")
     ] = 1.0,
     patience: Patience = 3.0,
+    strict: Annotated[bool, typer.Option("--strict", help="Also fail if a Raft voter is not running.")] = False,
     json: Json = False,
 ) -> int:
     """Show the nodes of a cluster, their problems, their links and their actors.
 
-    One target is enough: the other nodes are discovered from its report. The exit status is 1 if a node does not
-    respond or is degraded.
+    One target is enough: the other nodes are discovered from its report. The exit status is 1 if no node can
+    serve, if running nodes cannot reach each other, if Raft has no quorum, or if a node does not respond or is
+    degraded.
 
     Example::
 
@@ -49,7 +55,7 @@ def run(
     """
     found = anyio.run(_ask, targets, connection, interval, patience)
     print_overview(found, json=json)
-    return int(found.lacks_quorum or any(node.degraded or not node.answers for node in found.nodes))
+    return int(found.is_failing(strict=strict))
 
 
 def watch_of(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> ClusterWatch:
@@ -64,12 +70,17 @@ def watch_of(targets: list[str], connection: ConnectionOptions, interval: float,
 
 
 async def _ask(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> Overview:
-    watch = watch_of(targets, connection, interval, patience)
+    watch = watch_of(targets, connection, interval or _REPOLL, patience)
     census, times = watch.census, 2 if interval else 1
     with anyio.move_on_after(connection.max_time):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(watch.run)
-            while not all(sighting.failure or sighting.asked >= times for sighting in census):
+            while not census.has_polled(times):
+                await watch.changed.wait()
+            with anyio.move_on_after(STARTUP):
+                while may_serve_soon(census):
+                    await watch.changed.wait()
+            while not census.has_polled(1):  # the nodes that it has discovered meanwhile
                 await watch.changed.wait()
             tasks.cancel_scope.cancel()
     return overview(census, anyio.current_time())

@@ -215,6 +215,25 @@ async def test_learner_serves_but_is_ready_only_after_its_promotion(tmp_path):
 
 
 @pytest.mark.slow
+async def test_new_member_is_not_reported_as_removed_before_it_is_added_or_while_it_replays_the_log(
+    tmp_path, caplog, monkeypatch
+):
+    monkeypatch.setattr("orbit_net._cluster.node.features.raft._INTERVAL", 0.05)
+    async with running(tmp_path) as nodes:
+        before = nodes.leader().raft.status().membership
+        node = await nodes.start("d")
+        await until(lambda: "waits to be added" in caplog.text)
+        await nodes.leader().raft.add_node(node.node_id, node.address, learner=True)
+        await node.wait_ready()
+        feature, status = node._parts.features[0], node.raft.status
+        assert (await operate(node, "get_report", GetReportRequest())).serves
+        with monkeypatch.context() as patch:  # its log ends before the entry that adds it
+            patch.setattr(node.raft, "status", lambda: replace(status(), membership=before))
+            assert await feature._is_member() is not False
+        assert "removed" not in caplog.text
+
+
+@pytest.mark.slow
 @pytest.mark.once
 async def test_followers_become_ready_and_warn_if_the_leader_rejects_their_request(tmp_path, caplog):
     def authorize(call):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net.errors import OrbitError
@@ -47,6 +47,10 @@ class Feature:
     def not_redundant(self) -> str | None:
         """Return why the node, although it serves, cannot take the place of another."""
         return None
+
+    def voters(self) -> Collection[NodeId]:
+        """Return the nodes whose votes this part depends on."""
+        return ()
 
     def report(self, report: GetReportResponse) -> None:
         """Add to the node's status report."""

@@ -30,7 +30,7 @@ from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport, SnapshotHea
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftEventHandler, RaftService, Role
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from orbit_net._base.aio.tasks import Signal, TaskOwner
     from orbit_net._cluster.node.operator_service import OperatorService
@@ -54,9 +54,7 @@ _INTERVAL: Final = 0.5
 _REMOVED: Final = (
     "the node was removed from the cluster, and takes no actors: stop it, or add it with `orbit-net members add`"
 )
-_NOT_ADDED: Final = (
-    "the node was removed from the cluster or not added yet, and takes no actors: see `orbit-net members add`"
-)
+_NOT_ADDED: Final = "the node waits to be added to the cluster, and takes no actors: see `orbit-net members add`"
 _ROLES: Final = {"pre-candidate": "candidate"}
 
 
@@ -110,6 +108,8 @@ class RaftFeature(Feature):
         self._led_at = -inf
         self._removed: str | None = None
         """The reason to report while the node is not a member."""
+        self._is_listed_by_leader = False
+        """Whether the leader had this node as a member when it was last queried, and the node's own log did not."""
 
     def _new_keyspace(self, keys: Keyspace, operators: OperatorService) -> KeyspaceServer:
         parts, state = self._parts, state_keys(self._parts.config)
@@ -199,16 +199,20 @@ class RaftFeature(Feature):
     async def _is_member(self) -> bool | None:
         """Return whether this node is a voter or a learner; None while that is not known."""
         own, members = self.raft.node_id, self.raft.status().membership.members
-        if members and str(own) not in members:
-            return False
-        if self.raft.get_leader() is not None:
-            return True if members else None
-        # A node that was removed while it was down never receives the entry that removes it.
+        is_unlisted = bool(members) and str(own) not in members
+        if not is_unlisted:
+            self._is_listed_by_leader = False
+            if self.raft.get_leader() is not None:
+                return True if members else None
+        # The node's own log may be outdated. A new member replays the memberships from before it was added, and a node
+        # that was removed while it was down never receives the entry that removes it.
         reports = [report.raft for report in (await peer_reports(self._parts)).values()]
         leaders = [report for report in reports if report is not None and report.role == "leader"]
         if not leaders:
-            return None
-        return any(member.node_id == own.key for member in max(leaders, key=lambda report: report.term).members)
+            return False if is_unlisted and not self._is_listed_by_leader else None
+        is_listed = any(member.node_id == own.key for member in max(leaders, key=lambda report: report.term).members)
+        self._is_listed_by_leader = is_listed and is_unlisted
+        return is_listed
 
     async def _publish(self, status: NodeStatus, in_directory: NodeStatus) -> None:
         parts = self._parts
@@ -236,6 +240,10 @@ class RaftFeature(Feature):
         """Return a reason if the node is a learner."""
         return _LEARNER if position(self.raft).is_learner else None
 
+    def voters(self) -> Collection[NodeId]:
+        """Return the voters of the Raft cluster."""
+        return self.raft.get_cluster_nodes()
+
     def report(self, report: GetReportResponse) -> None:
         """Add the role, the indexes and the members."""
         try:
@@ -245,6 +253,7 @@ class RaftFeature(Feature):
         own, membership = str(self.raft.node_id), status.membership
         role = "learner" if own in membership.learners else status.role.value
         matches = {**status.matches, own: status.last_index} if status.role is Role.LEADER else {}
+        addresses = self._parts.members.addresses()
         report.raft = RaftReport(
             role=_ROLES.get(role, role),
             term=status.term,
@@ -255,7 +264,10 @@ class RaftFeature(Feature):
             catching_up=not self._catch_up.is_done,
             members=[
                 RaftMemberReport(
-                    node_id=NodeId.parse(name).key, votes=name in membership.voters, match_index=matches.get(name, 0)
+                    node_id=NodeId.parse(name).key,
+                    votes=name in membership.voters,
+                    match_index=matches.get(name, 0),
+                    address=addresses.get(NodeId.parse(name), ""),
                 )
                 for name in sorted(membership.members)
             ],

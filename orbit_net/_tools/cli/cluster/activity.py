@@ -29,6 +29,8 @@ class LinkFigures:
     state: str
     breaker: str
     traffic: Traffic
+    failing: bool | None = None
+    """Whether the endpoint is a peer to which connections fail. None if it does not check that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +74,8 @@ def methods_of(sighting: LastReports) -> list[MethodFigures]:
 def links_of(sighting: LastReports) -> list[LinkFigures]:
     """Return the links that a node had when it last reported."""
     before = {link.target: _link_totals(link) for link in (sighting.before or _NOTHING).links}
+    reach = (sighting.report or _NOTHING).reach
+    failing = None if reach is None else {peer.address for peer in reach.failing}
     return [
         LinkFigures(
             node=sighting.name,
@@ -79,6 +83,7 @@ def links_of(sighting: LastReports) -> list[LinkFigures]:
             state=link.state,
             breaker=link.breaker,
             traffic=_link_totals(link).traffic(before.get(link.target), sighting.interval),
+            failing=None if failing is None else link.target in failing,
         )
         for link in sorted((sighting.report or _NOTHING).links, key=lambda link: link.target)
     ]

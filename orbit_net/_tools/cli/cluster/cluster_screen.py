@@ -56,6 +56,7 @@ def cluster_screen(overview: Overview, *, sort: int = 0, is_reversed: bool = Fal
         [
             nodes.sorted_by(sort, is_reversed=is_reversed),
             TextTable("TROUBLE", (Column("NODE"), Column("WHAT")), list(_troubles(overview))),
+            TextTable("NOT CHECKED", (Column("NODE"), Column("WHAT")), list(_unchecked(overview))),
             TextTable("LINKS", _LINKS, [Row(_link(link)) for link in overview.links]),
             TextTable("ACTORS", _ACTORS, [Row(_actor(actor)) for actor in overview.actors]),
         ],
@@ -68,6 +69,13 @@ def _heading(overview: Overview) -> Iterator[Cell]:
     silent = sum(not node.answers for node in nodes)
     if silent:
         yield Cell(f"{silent} not responding", tone=Tone.BAD)
+    if silent < len(nodes) and not overview.can_serve:
+        yield Cell("no node can serve", tone=Tone.BAD)
+    unreachable = sum(bool(node.unreachable) or node.cut_off for node in nodes)
+    if unreachable:
+        yield Cell(f"{unreachable} unreachable", tone=Tone.BAD)
+    if broken := len(overview.broken_links):
+        yield Cell(f"{broken} broken link{'s' * (broken != 1)}", tone=Tone.BAD)
     if overview.leader is not None:
         yield Cell(f"leader {overview.leader} in term {overview.term}")
     elif any(node.role is not None for node in nodes):
@@ -100,6 +108,14 @@ def state(text: str) -> Cell:
     return Cell(text, text, _STATES.get(text, Tone.WARNING))
 
 
+def link_state(link: LinkFigures) -> Cell:
+    """Return the cell for a link's state. A connection to a peer that no longer responds may still be open."""
+    if not link.failing or link.state == "transient failure":
+        return state(link.state)
+    text = "silent" if link.state == "ready" else "failing"
+    return Cell(text, text, Tone.BAD)
+
+
 def silence(failure: str, seconds: float, *, was_heard: bool) -> Cell:
     """Return the cell for an unresponsive node. The downtime is known only if the node has responded before."""
     since = f"no answer for {age(seconds)}" if was_heard else f"no answer since polling started {age(seconds)} ago"
@@ -115,10 +131,9 @@ def _node(node: NodeFigures) -> list[Cell]:
     name = Cell(node.name, node.name)
     if not node.answers:
         return [name, Cell("no answer", "no answer", Tone.BAD), *[Cell("")] * (len(_NODES) - 2)]
-    trouble = "not ready" if node.not_ready else "degraded" if node.degraded else ""
     return [
         name,
-        Cell(trouble, trouble, Tone.WARNING) if trouble else state(node.phase),
+        _node_state(node),
         Cell(node.role or "", node.role, Tone.GOOD if node.role == "leader" else Tone.PLAIN),
         number(node.term),
         number(node.apply_lag, Tone.WARNING),
@@ -131,10 +146,32 @@ def _node(node: NodeFigures) -> list[Cell]:
     ]
 
 
+def _node_state(node: NodeFigures) -> Cell:
+    if node.unreachable or node.cut_off:
+        return Cell("unreachable", "unreachable", Tone.BAD)
+    if node.not_ready:
+        return state("not ready")
+    return state("degraded" if node.degraded else node.phase)
+
+
+def _unchecked(overview: Overview) -> Iterator[Row]:
+    if len(overview.nodes) > 1:
+        for node in overview.nodes:
+            if node.answers and node.cannot_reach is None:
+                text = "does not check its connections to other nodes: it has a static directory or an older release"
+                yield Row([Cell(node.name), Cell(text)])
+
+
 def _troubles(overview: Overview) -> Iterator[Row]:
     for name in overview.absent_voters:
         yield Row([Cell(name), Cell("is a Raft voter, but is not running; stop no other node", tone=Tone.WARNING)])
+    for link in overview.broken_links:
+        text = f"has failed to connect to {link.peer} for {age(link.seconds)}, although that node is running"
+        yield Row([Cell(link.node), Cell(text, tone=Tone.BAD)])
     for node in overview.nodes:
+        if node.cut_off:
+            text = f"is running, but has no contact with the Raft leader {overview.leader}"
+            yield Row([Cell(node.name), Cell(text, tone=Tone.BAD)])
         if not node.answers:
             yield Row([Cell(node.name), silence(node.failure, node.silent, was_heard=node.was_heard)])
         for reason in dict.fromkeys((*node.not_ready, *node.degraded, *node.slow_turns, *node.warnings)):
@@ -145,7 +182,7 @@ def _troubles(overview: Overview) -> Iterator[Row]:
 
 
 def _link(link: LinkFigures) -> list[Cell]:
-    return [Cell(link.node), Cell(link.target), state(link.state), breaker(link.breaker), *traffic(link.traffic)]
+    return [Cell(link.node), Cell(link.target), link_state(link), breaker(link.breaker), *traffic(link.traffic)]
 
 
 def _actor(actor: ActorFigures) -> list[Cell]:

@@ -13,7 +13,7 @@ from orbit_net.proto.orbit.node import NodePhase
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, OpenTransactionReport
+    from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, OpenTransactionReport, RaftMemberReport
 
 
 _MAX_NODES: Final = 500
@@ -26,6 +26,9 @@ class NodeList:
     """The nodes to poll. Reported members are added; a node is dropped when it is down and no other node lists it.
 
     The user's ``targets`` are never dropped, and a crashed node stays for ten minutes. ``now`` is in seconds.
+
+    A Raft member that the directory does not list is either stopped, or running and cut off from the others. It is
+    polled to find out which, and is shown only if it responds.
     """
 
     def __init__(self, targets: Iterable[str], now: float) -> None:
@@ -33,10 +36,17 @@ class NodeList:
 
     def __iter__(self) -> Iterator[LastReports]:
         """Iterate over the nodes, sorted by name."""
-        return iter(sorted(self._sightings.values(), key=lambda sighting: (sighting.name, sighting.target)))
+        return iter(sorted(self._shown(), key=lambda sighting: (sighting.name, sighting.target)))
 
     def __len__(self) -> int:
-        return len(self._sightings)
+        return len(self._shown())
+
+    def _shown(self) -> list[LastReports]:
+        return [sighting for sighting in self._sightings.values() if sighting.answers or not sighting.is_optional]
+
+    def has_polled(self, times: int) -> bool:
+        """Return whether each node has been polled that often, or has failed to respond."""
+        return all(sighting.failure or sighting.asked >= times for sighting in self._sightings.values())
 
     def __contains__(self, target: str) -> bool:
         """Return whether the target is still polled."""
@@ -57,8 +67,12 @@ class NodeList:
         if sighting is None:
             return
         sighting.miss(reason)
-        if not (sighting.is_named or self._is_expected(sighting, now)):
+        if sighting.is_named:
+            return
+        if not self._is_expected(sighting, now):
             del self._sightings[target]
+        elif sighting.report is not None and sighting.report.phase is NodePhase.DRAINING:
+            sighting.is_optional = True  # it has finished its shutdown
 
     def _is_expected(self, silent: LastReports, now: float) -> bool:
         """Return whether an unresponsive node is still a member, or crashed recently."""
@@ -74,13 +88,21 @@ class NodeList:
         sighting = self._sightings.get(target)
         if sighting is None:
             return
+        if sighting.is_optional and report.node_id != sighting.node_id:
+            sighting.miss("another node has its address")
+            return
         sighting.hear(report, now)
+        if report.phase is NodePhase.SERVING and any(one.node_id == report.node_id for one in report.members):
+            sighting.is_optional = False
         sighting.doubts = doubts
         for other in list(self._sightings.values()):
             if other is not sighting and _is_replaced(other, sighting):
                 del self._sightings[other.target]
                 sighting.is_named |= other.is_named
+                sighting.is_optional &= not other.is_named
         self._meet(report.members, now)
+        if report.raft is not None:
+            self._meet_raft_members(report.raft.members, now)
 
     def _meet(self, members: Sequence[MemberReport], now: float) -> None:
         """Add the listed members that are not polled yet."""
@@ -89,8 +111,24 @@ class NodeList:
             if member.node_id in answering or member.status == GONE or len(self._sightings) >= _MAX_NODES:
                 continue
             target = _target(member.address)
-            if target is not None and target not in self._sightings:
+            if target is None:
+                continue
+            known = self._sightings.get(target)
+            if known is None or (known.is_optional and known.node_id != member.node_id):
                 self._sightings[target] = LastReports(target, now, node_id=member.node_id)
+            elif known.report is None:
+                known.is_optional = False
+
+    def _meet_raft_members(self, members: Sequence[RaftMemberReport], now: float) -> None:
+        """Add the members that no directory has listed, as optional nodes."""
+        polled = {sighting.node_id for sighting in self._sightings.values()}
+        for member in members:
+            if member.node_id in polled or not member.address or len(self._sightings) >= _MAX_NODES:
+                continue
+            target = _target(member.address)
+            if target is not None and target not in self._sightings:
+                sighting = self._sightings[target] = LastReports(target, now, node_id=member.node_id)
+                sighting.is_optional = True
 
 
 def _is_replaced(other: LastReports, heard: LastReports) -> bool:

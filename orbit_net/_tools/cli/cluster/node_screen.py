@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._tools.cli.cluster.activity import actors_of, links_of, methods_of
-from orbit_net._tools.cli.cluster.cluster_screen import TRAFFIC, breaker, number, silence, state, traffic
+from orbit_net._tools.cli.cluster.cluster_screen import TRAFFIC, breaker, link_state, number, silence, state, traffic
 from orbit_net._tools.cli.cluster.overview import known, phase_name
 from orbit_net._tools.cli.cluster.table import Cell, Column, Row, Screen, TextTable, Tone
 from orbit_net._tools.cli.figures import age, count, rate
@@ -67,6 +67,9 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
     yield "phase", state(phase_name(report.phase))
     for reason in report.not_ready:
         yield "not ready", Cell(reason, tone=Tone.WARNING)
+    if report.reach is not None:
+        for peer in report.reach.failing:
+            yield "cannot reach", Cell(f"{peer.node_id} for {age(known(peer.seconds))}", tone=Tone.BAD)
     for actors in report.actors:
         for turn in actors.slow_turns:
             yield "slow turn", Cell(turn, tone=Tone.WARNING)
@@ -108,7 +111,7 @@ def _members(raft: RaftReport) -> Iterator[list[Cell]]:
 
 
 def _link(link: LinkFigures) -> list[Cell]:
-    return [Cell(link.target), state(link.state), breaker(link.breaker), *traffic(link.traffic)]
+    return [Cell(link.target), link_state(link), breaker(link.breaker), *traffic(link.traffic)]
 
 
 def _method(method: MethodFigures) -> list[Cell]:

@@ -17,12 +17,26 @@ GONE: Final = "STOPPED"
 class LastReports:
     """The last two reports of the node at ``target``. Times are seconds on the caller's clock."""
 
-    __slots__ = ("_node_id", "asked", "before", "doubts", "failure", "is_named", "names", "report", "since", "target")
+    __slots__ = (
+        "_node_id",
+        "asked",
+        "before",
+        "doubts",
+        "failure",
+        "is_named",
+        "is_optional",
+        "names",
+        "report",
+        "since",
+        "target",
+    )
 
     def __init__(self, target: str, now: float, *, node_id: str = "", is_named: bool = False) -> None:
         self.target = target
         self.is_named = is_named
         """Whether the user gave this target, as opposed to discovery."""
+        self.is_optional = False
+        """Whether the node is shown only while it responds, because it may have been shut down on purpose."""
         self.report: GetReportResponse | None = None
         """The latest report, kept while the node does not respond."""
         self.before: GetReportResponse | None = None

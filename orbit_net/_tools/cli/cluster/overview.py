@@ -7,6 +7,7 @@ from math import isfinite
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._tools.cli.cluster.activity import actors_of, links_of, totals_of
+from orbit_net._tools.cli.cluster.connectivity import BrokenLink, broken_links, is_cut_off, serves
 from orbit_net._tools.cli.cluster.totals import Totals, Traffic
 from orbit_net.proto.orbit.node import NodePhase
 
@@ -46,6 +47,14 @@ class NodeFigures:
     """Whether the node has ever responded."""
     phase: str = ""
     not_ready: Sequence[str] = ()
+    serves: bool = False
+    """Whether the node responds and can serve calls."""
+    unreachable: bool | None = None
+    """Whether it has withdrawn because the other nodes cannot connect to it. None if it does not check that."""
+    cannot_reach: Sequence[str] | None = None
+    """The peers to which its connections fail, whether they run or not. None if it does not check that."""
+    cut_off: bool = False
+    """Whether it is a member of a Raft cluster whose leader it has no contact with."""
     slow_turns: Sequence[str] = ()
     degraded: Sequence[str] = ()
     """Why transactional state or the state store is unavailable."""
@@ -80,6 +89,16 @@ class Overview:
     """The Raft voters that are not among the nodes, as after their shutdown."""
     lacks_quorum: bool = False
     """Whether Raft has no leader, and too few voters respond to elect one."""
+    can_serve: bool = True
+    """Whether any node can serve calls."""
+    broken_links: Sequence[BrokenLink] = ()
+    """The connections that keep failing between nodes that are running."""
+
+    def is_failing(self, *, strict: bool = False) -> bool:
+        """Return whether the cluster needs an operator. With ``strict``, it also does if a voter is not running."""
+        if self.lacks_quorum or not self.can_serve or self.broken_links or (strict and self.absent_voters):
+            return True
+        return any(node.degraded or node.unreachable or node.cut_off or not node.answers for node in self.nodes)
 
 
 def overview(sightings: Iterable[LastReports], now: float) -> Overview:
@@ -103,6 +122,8 @@ def overview(sightings: Iterable[LastReports], now: float) -> Overview:
         actors=actors_of(sighting for sighting, _ in heard),
         absent_voters=sorted(voters.difference(sighting.node_id for sighting in sightings)),
         lacks_quorum=leader is None and bool(voters) and 2 * len(responding) <= len(voters),
+        can_serve=any(serves(report) for _, report in heard),
+        broken_links=broken_links([report for _, report in heard]),
     )
 
 
@@ -129,6 +150,8 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
         was_heard=True,
         phase=phase_name(report.phase),
         not_ready=report.not_ready,
+        serves=serves(report),
+        cut_off=is_cut_off(report, leading),
         slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
         degraded=report.degraded,
         warnings=report.warnings,
@@ -146,6 +169,8 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
             apply_lag=max(0, raft.commit_index - raft.applied_index),
             replication_lag=_replication_lag(report.node_id, leading),
         )
+    if (reach := report.reach) is not None:
+        figures = replace(figures, unreachable=reach.withdrawn, cannot_reach=[peer.node_id for peer in reach.failing])
     if (store := report.store) is not None:
         figures = replace(figures, store=StoreFigures(store.name, store.identity, store.health))
     if (found := report.transactions) is not None:

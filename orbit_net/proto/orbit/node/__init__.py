@@ -18,6 +18,7 @@ __all__ = [
     "CheckSchemaResponse",
     "DrainRequest",
     "DrainResponse",
+    "FailingPeerReport",
     "GetHomesRequest",
     "GetHomesResponse",
     "GetReportRequest",
@@ -42,6 +43,7 @@ __all__ = [
     "OpenTransactionReport",
     "RaftMemberReport",
     "RaftReport",
+    "ReachReport",
     "RepairStateRequest",
     "RepairStateResponse",
     "ResolveTransactionRequest",
@@ -178,6 +180,20 @@ class DrainResponse(_pb.Message, name="orbit.node.DrainResponse", pool=default_m
 
 
 @_pb.dataclass
+class FailingPeerReport(_pb.Message, name="orbit.node.FailingPeerReport", pool=default_message_pool):
+    """A peer to which a node's connections fail."""
+
+    node_id: "str" = _pb.declare(1, "string")
+    """Its name."""
+
+    address: "str" = _pb.declare(2, "string")
+    """Its address, as `host:port`; empty if the node no longer has one."""
+
+    seconds: "float" = _pb.declare(3, "double")
+    """Seconds since they began to fail."""
+
+
+@_pb.dataclass
 class GetHomesRequest(_pb.Message, name="orbit.node.GetHomesRequest", pool=default_message_pool):
     """Requests the homes."""
 
@@ -264,6 +280,16 @@ class GetReportResponse(_pb.Message, name="orbit.node.GetReportResponse", pool=d
 
     store: "StoreReport | None" = _pb.declare(22, "message", optional=True)
     """The state store of its durable actors; absent if it hosts none."""
+
+    serves: "bool" = _pb.declare(23, "bool")
+    """Whether it serves calls. It may do so although it is not ready, as a learner does. Releases up to 0.5.0 do not set
+    it; they serve if they are ready.
+    """
+
+    reach: "ReachReport | None" = _pb.declare(24, "message", optional=True)
+    """Its connections with the other nodes; absent if it does not check them: with a static directory, and up to
+    release 0.5.0.
+    """
 
 
 @_pb.dataclass
@@ -535,6 +561,9 @@ class RaftMemberReport(_pb.Message, name="orbit.node.RaftMemberReport", pool=def
     match_index: "int" = _pb.declare(3, "uint64")
     """The last entry that it is known to have; 0 unless the leader tells."""
 
+    address: "str" = _pb.declare(4, "string")
+    """Where it listens, as `host:port`; empty if that is not known, and up to release 0.5.0."""
+
 
 @_pb.dataclass
 class RaftReport(_pb.Message, name="orbit.node.RaftReport", pool=default_message_pool):
@@ -563,6 +592,17 @@ class RaftReport(_pb.Message, name="orbit.node.RaftReport", pool=default_message
 
     catching_up: "bool" = _pb.declare(8, "bool")
     """Whether the node has yet to catch up with the leader. Releases up to 0.3.0 do not set it."""
+
+
+@_pb.dataclass
+class ReachReport(_pb.Message, name="orbit.node.ReachReport", pool=default_message_pool):
+    """Whether a node and its peers can connect to each other."""
+
+    failing: "list[FailingPeerReport]" = _pb.declare(1, "message", repeated=True)
+    """The peers to which its connections fail."""
+
+    withdrawn: "bool" = _pb.declare(2, "bool")
+    """Whether it has given up its actors and its leadership, because the other nodes cannot connect to it."""
 
 
 @_pb.dataclass
@@ -752,7 +792,7 @@ _pb.register_files(
         b"\x19.orbit.node.BackupRequest\x1a\x15.orbit.node.StatePart(\x010\x01b\x06proto3",
         'orbit/node/operator.proto':
         b"\x0a\x19orbit/node/operator.proto\x12\x0aorbit.node\",\x0a\x10GetReportRequest\x12\x18\x0a\x07refresh\x18"
-        b"\x01 \x01(\x08R\x07refresh\"\xfd\x04\x0a\x11GetReportResponse\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06n"
+        b"\x01 \x01(\x08R\x07refresh\"\xc4\x05\x0a\x11GetReportResponse\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06n"
         b"odeId\x12\x1c\x0a\x09namespace\x18\x02 \x01(\x09R\x09namespace\x12\x18\x0a\x07version\x18\x03 \x01(\x09R\x07"
         b"version\x12\x18\x0a\x07address\x18\x04 \x01(\x09R\x07address\x12\x16\x0a\x06uptime\x18\x05 \x01(\x01R\x06upt"
         b"ime\x12+\x0a\x05phase\x18\x06 \x01(\x0e2\x15.orbit.node.NodePhaseR\x05phase\x12\x1b\x0a\x09not_ready\x18\x07"
@@ -762,51 +802,56 @@ _pb.register_files(
         b"s\x12/\x0a\x06actors\x18\x0c \x03(\x0b2\x17.orbit.node.ActorReportR\x06actors\x12A\x0a\x0ctransactions\x18"
         b"\x0d \x01(\x0b2\x1d.orbit.node.TransactionReportR\x0ctransactions\x12\x1a\x0a\x08degraded\x18\x14 \x03(\x09R"
         b"\x08degraded\x12\x1a\x0a\x08warnings\x18\x15 \x03(\x09R\x08warnings\x12-\x0a\x05store\x18\x16 \x01(\x0b2\x17"
-        b".orbit.node.StoreReportR\x05store\"\xb4\x01\x0a\x0bStoreReport\x12\x12\x0a\x04name\x18\x01 \x01(\x09R\x04nam"
-        b"e\x12\x1a\x0a\x08identity\x18\x02 \x01(\x09R\x08identity\x12\x1a\x0a\x08recorded\x18\x03 \x01(\x08R\x08recor"
-        b"ded\x12\x18\x0a\x07serving\x18\x04 \x01(\x08R\x07serving\x12\x16\x0a\x06health\x18\x05 \x01(\x09R\x06health"
-        b"\x12'\x0a\x0fwithdrawn_types\x18\x06 \x03(\x09R\x0ewithdrawnTypes\"\x8c\x02\x0a\x0aRaftReport\x12\x12\x0a"
-        b"\x04role\x18\x01 \x01(\x09R\x04role\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x16\x0a\x06leader\x18"
-        b"\x03 \x01(\x09R\x06leader\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12!\x0a\x0ccommit_index"
-        b"\x18\x05 \x01(\x04R\x0bcommitIndex\x12#\x0a\x0dapplied_index\x18\x06 \x01(\x04R\x0cappliedIndex\x126\x0a\x07"
-        b"members\x18\x07 \x03(\x0b2\x1c.orbit.node.RaftMemberReportR\x07members\x12\x1f\x0a\x0bcatching_up\x18\x08 "
-        b"\x01(\x08R\x0acatchingUp\"b\x0a\x10RaftMemberReport\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12"
-        b"\x14\x0a\x05votes\x18\x02 \x01(\x08R\x05votes\x12\x1f\x0a\x0bmatch_index\x18\x03 \x01(\x04R\x0amatchIndex\"z"
-        b"\x0a\x0cMemberReport\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12\x18\x0a\x07address\x18\x02 \x01"
-        b"(\x09R\x07address\x12\x16\x0a\x06status\x18\x03 \x01(\x09R\x06status\x12\x1f\x0a\x0bactor_types\x18\x04 \x03"
-        b"(\x09R\x0aactorTypes\"\xb7\x01\x0a\x0aLinkReport\x12\x16\x0a\x06target\x18\x01 \x01(\x09R\x06target\x12\x14"
-        b"\x0a\x05state\x18\x02 \x01(\x09R\x05state\x12\x18\x0a\x07breaker\x18\x03 \x01(\x09R\x07breaker\x12\x14\x0a"
-        b"\x05calls\x18\x04 \x01(\x04R\x05calls\x12\x16\x0a\x06errors\x18\x05 \x01(\x04R\x06errors\x123\x0a\x07latency"
-        b"\x18\x06 \x01(\x0b2\x19.orbit.node.LatencyReportR\x07latency\"\xd0\x01\x0a\x0cMethodReport\x12\x16\x0a\x06me"
-        b"thod\x18\x01 \x01(\x09R\x06method\x129\x0a\x05calls\x18\x02 \x03(\x0b2#.orbit.node.MethodReport.CallsEntryR"
-        b"\x05calls\x123\x0a\x07latency\x18\x03 \x01(\x0b2\x19.orbit.node.LatencyReportR\x07latency\x1a8\x0a\x0aCallsE"
-        b"ntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01"
-        b"\"Q\x0a\x0dLatencyReport\x12\x16\x0a\x06bounds\x18\x01 \x03(\x01R\x06bounds\x12\x16\x0a\x06counts\x18\x02 "
-        b"\x03(\x04R\x06counts\x12\x10\x0a\x03sum\x18\x03 \x01(\x01R\x03sum\"\xfc\x01\x0a\x0bActorReport\x12\x12\x0a"
-        b"\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06active\x18\x02 \x01(\x04R\x06active\x12J\x0a\x0binvocatio"
-        b"ns\x18\x03 \x03(\x0b2(.orbit.node.ActorReport.InvocationsEntryR\x0binvocations\x12\x1d\x0a\x0aslow_turns\x18"
-        b"\x04 \x03(\x09R\x09slowTurns\x12\x16\x0a\x06schema\x18\x05 \x01(\x09R\x06schema\x1a>\x0a\x10InvocationsEntry"
-        b"\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\""
-        b"\xb0\x01\x0a\x11TransactionReport\x12 \x0a\x0bcoordinated\x18\x01 \x01(\x04R\x0bcoordinated\x12\x1c\x0a\x09c"
-        b"ommitted\x18\x02 \x01(\x04R\x09committed\x12\x18\x0a\x07aborted\x18\x03 \x01(\x04R\x07aborted\x12\x19\x0a"
-        b"\x08in_doubt\x18\x04 \x01(\x04R\x07inDoubt\x12&\x0a\x0foldest_in_doubt\x18\x05 \x01(\x01R\x0doldestInDoubt\""
-        b"g\x0a\x17ListTransactionsRequest\x12\x19\x0a\x08in_doubt\x18\x01 \x01(\x08R\x07inDoubt\x12\x14\x0a\x05limit"
-        b"\x18\x02 \x01(\x0dR\x05limit\x12\x1b\x0a\x09id_prefix\x18\x03 \x01(\x09R\x08idPrefix\"u\x0a\x18ListTransacti"
-        b"onsResponse\x12E\x0a\x0ctransactions\x18\x01 \x03(\x0b2!.orbit.node.OpenTransactionReportR\x0ctransactions"
-        b"\x12\x12\x0a\x04more\x18\x02 \x01(\x08R\x04more\"\xd3\x01\x0a\x15OpenTransactionReport\x12%\x0a\x0etransacti"
-        b"on_id\x18\x01 \x01(\x09R\x0dtransactionId\x12 \x0a\x0bcoordinator\x18\x02 \x01(\x09R\x0bcoordinator\x12\x12"
-        b"\x0a\x04role\x18\x03 \x01(\x09R\x04role\x12\x14\x0a\x05phase\x18\x04 \x01(\x09R\x05phase\x12\x10\x0a\x03age"
-        b"\x18\x05 \x01(\x01R\x03age\x12\x16\x0a\x06actors\x18\x06 \x03(\x09R\x06actors\x12\x1d\x0a\x0acreated_at\x18"
-        b"\x07 \x01(\x03R\x09createdAt\"Z\x0a\x19ResolveTransactionRequest\x12%\x0a\x0etransaction_id\x18\x01 \x01("
-        b"\x09R\x0dtransactionId\x12\x16\x0a\x06commit\x18\x02 \x01(\x08R\x06commit\"4\x0a\x1aResolveTransactionRespon"
-        b"se\x12\x16\x0a\x06actors\x18\x01 \x03(\x09R\x06actors\"\x0e\x0a\x0cDrainRequest\"+\x0a\x0dDrainResponse\x12"
-        b"\x1a\x0a\x08warnings\x18\x01 \x03(\x09R\x08warnings*q\x0a\x09NodePhase\x12\x1a\x0a\x16NODE_PHASE_UNSPECIFIED"
-        b"\x10\x00\x12\x17\x0a\x13NODE_PHASE_STARTING\x10\x01\x12\x16\x0a\x12NODE_PHASE_SERVING\x10\x02\x12\x17\x0a"
-        b"\x13NODE_PHASE_DRAINING\x10\x032\xdd\x02\x0a\x0fOperatorService\x12H\x0a\x09GetReport\x12\x1c.orbit.node.Get"
-        b"ReportRequest\x1a\x1d.orbit.node.GetReportResponse\x12]\x0a\x10ListTransactions\x12#.orbit.node.ListTransact"
-        b"ionsRequest\x1a$.orbit.node.ListTransactionsResponse\x12c\x0a\x12ResolveTransaction\x12%.orbit.node.ResolveT"
-        b"ransactionRequest\x1a&.orbit.node.ResolveTransactionResponse\x12<\x0a\x05Drain\x12\x18.orbit.node.DrainReque"
-        b"st\x1a\x19.orbit.node.DrainResponseb\x06proto3",
+        b".orbit.node.StoreReportR\x05store\x12\x16\x0a\x06serves\x18\x17 \x01(\x08R\x06serves\x12-\x0a\x05reach\x18"
+        b"\x18 \x01(\x0b2\x17.orbit.node.ReachReportR\x05reach\"d\x0a\x0bReachReport\x127\x0a\x07failing\x18\x01 \x03("
+        b"\x0b2\x1d.orbit.node.FailingPeerReportR\x07failing\x12\x1c\x0a\x09withdrawn\x18\x02 \x01(\x08R\x09withdrawn"
+        b"\"`\x0a\x11FailingPeerReport\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12\x18\x0a\x07address\x18"
+        b"\x02 \x01(\x09R\x07address\x12\x18\x0a\x07seconds\x18\x03 \x01(\x01R\x07seconds\"\xb4\x01\x0a\x0bStoreReport"
+        b"\x12\x12\x0a\x04name\x18\x01 \x01(\x09R\x04name\x12\x1a\x0a\x08identity\x18\x02 \x01(\x09R\x08identity\x12"
+        b"\x1a\x0a\x08recorded\x18\x03 \x01(\x08R\x08recorded\x12\x18\x0a\x07serving\x18\x04 \x01(\x08R\x07serving\x12"
+        b"\x16\x0a\x06health\x18\x05 \x01(\x09R\x06health\x12'\x0a\x0fwithdrawn_types\x18\x06 \x03(\x09R\x0ewithdrawnT"
+        b"ypes\"\x8c\x02\x0a\x0aRaftReport\x12\x12\x0a\x04role\x18\x01 \x01(\x09R\x04role\x12\x12\x0a\x04term\x18\x02 "
+        b"\x01(\x04R\x04term\x12\x16\x0a\x06leader\x18\x03 \x01(\x09R\x06leader\x12\x1d\x0a\x0alast_index\x18\x04 \x01"
+        b"(\x04R\x09lastIndex\x12!\x0a\x0ccommit_index\x18\x05 \x01(\x04R\x0bcommitIndex\x12#\x0a\x0dapplied_index\x18"
+        b"\x06 \x01(\x04R\x0cappliedIndex\x126\x0a\x07members\x18\x07 \x03(\x0b2\x1c.orbit.node.RaftMemberReportR\x07m"
+        b"embers\x12\x1f\x0a\x0bcatching_up\x18\x08 \x01(\x08R\x0acatchingUp\"|\x0a\x10RaftMemberReport\x12\x17\x0a"
+        b"\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12\x14\x0a\x05votes\x18\x02 \x01(\x08R\x05votes\x12\x1f\x0a\x0bmat"
+        b"ch_index\x18\x03 \x01(\x04R\x0amatchIndex\x12\x18\x0a\x07address\x18\x04 \x01(\x09R\x07address\"z\x0a\x0cMem"
+        b"berReport\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12\x18\x0a\x07address\x18\x02 \x01(\x09R\x07a"
+        b"ddress\x12\x16\x0a\x06status\x18\x03 \x01(\x09R\x06status\x12\x1f\x0a\x0bactor_types\x18\x04 \x03(\x09R\x0aa"
+        b"ctorTypes\"\xb7\x01\x0a\x0aLinkReport\x12\x16\x0a\x06target\x18\x01 \x01(\x09R\x06target\x12\x14\x0a\x05stat"
+        b"e\x18\x02 \x01(\x09R\x05state\x12\x18\x0a\x07breaker\x18\x03 \x01(\x09R\x07breaker\x12\x14\x0a\x05calls\x18"
+        b"\x04 \x01(\x04R\x05calls\x12\x16\x0a\x06errors\x18\x05 \x01(\x04R\x06errors\x123\x0a\x07latency\x18\x06 \x01"
+        b"(\x0b2\x19.orbit.node.LatencyReportR\x07latency\"\xd0\x01\x0a\x0cMethodReport\x12\x16\x0a\x06method\x18\x01 "
+        b"\x01(\x09R\x06method\x129\x0a\x05calls\x18\x02 \x03(\x0b2#.orbit.node.MethodReport.CallsEntryR\x05calls\x123"
+        b"\x0a\x07latency\x18\x03 \x01(\x0b2\x19.orbit.node.LatencyReportR\x07latency\x1a8\x0a\x0aCallsEntry\x12\x10"
+        b"\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"Q\x0a\x0dL"
+        b"atencyReport\x12\x16\x0a\x06bounds\x18\x01 \x03(\x01R\x06bounds\x12\x16\x0a\x06counts\x18\x02 \x03(\x04R\x06"
+        b"counts\x12\x10\x0a\x03sum\x18\x03 \x01(\x01R\x03sum\"\xfc\x01\x0a\x0bActorReport\x12\x12\x0a\x04type\x18\x01"
+        b" \x01(\x09R\x04type\x12\x16\x0a\x06active\x18\x02 \x01(\x04R\x06active\x12J\x0a\x0binvocations\x18\x03 \x03("
+        b"\x0b2(.orbit.node.ActorReport.InvocationsEntryR\x0binvocations\x12\x1d\x0a\x0aslow_turns\x18\x04 \x03(\x09R"
+        b"\x09slowTurns\x12\x16\x0a\x06schema\x18\x05 \x01(\x09R\x06schema\x1a>\x0a\x10InvocationsEntry\x12\x10\x0a"
+        b"\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xb0\x01\x0a"
+        b"\x11TransactionReport\x12 \x0a\x0bcoordinated\x18\x01 \x01(\x04R\x0bcoordinated\x12\x1c\x0a\x09committed\x18"
+        b"\x02 \x01(\x04R\x09committed\x12\x18\x0a\x07aborted\x18\x03 \x01(\x04R\x07aborted\x12\x19\x0a\x08in_doubt"
+        b"\x18\x04 \x01(\x04R\x07inDoubt\x12&\x0a\x0foldest_in_doubt\x18\x05 \x01(\x01R\x0doldestInDoubt\"g\x0a\x17Lis"
+        b"tTransactionsRequest\x12\x19\x0a\x08in_doubt\x18\x01 \x01(\x08R\x07inDoubt\x12\x14\x0a\x05limit\x18\x02 \x01"
+        b"(\x0dR\x05limit\x12\x1b\x0a\x09id_prefix\x18\x03 \x01(\x09R\x08idPrefix\"u\x0a\x18ListTransactionsResponse"
+        b"\x12E\x0a\x0ctransactions\x18\x01 \x03(\x0b2!.orbit.node.OpenTransactionReportR\x0ctransactions\x12\x12\x0a"
+        b"\x04more\x18\x02 \x01(\x08R\x04more\"\xd3\x01\x0a\x15OpenTransactionReport\x12%\x0a\x0etransaction_id\x18"
+        b"\x01 \x01(\x09R\x0dtransactionId\x12 \x0a\x0bcoordinator\x18\x02 \x01(\x09R\x0bcoordinator\x12\x12\x0a\x04ro"
+        b"le\x18\x03 \x01(\x09R\x04role\x12\x14\x0a\x05phase\x18\x04 \x01(\x09R\x05phase\x12\x10\x0a\x03age\x18\x05 "
+        b"\x01(\x01R\x03age\x12\x16\x0a\x06actors\x18\x06 \x03(\x09R\x06actors\x12\x1d\x0a\x0acreated_at\x18\x07 \x01("
+        b"\x03R\x09createdAt\"Z\x0a\x19ResolveTransactionRequest\x12%\x0a\x0etransaction_id\x18\x01 \x01(\x09R\x0dtran"
+        b"sactionId\x12\x16\x0a\x06commit\x18\x02 \x01(\x08R\x06commit\"4\x0a\x1aResolveTransactionResponse\x12\x16"
+        b"\x0a\x06actors\x18\x01 \x03(\x09R\x06actors\"\x0e\x0a\x0cDrainRequest\"+\x0a\x0dDrainResponse\x12\x1a\x0a"
+        b"\x08warnings\x18\x01 \x03(\x09R\x08warnings*q\x0a\x09NodePhase\x12\x1a\x0a\x16NODE_PHASE_UNSPECIFIED\x10\x00"
+        b"\x12\x17\x0a\x13NODE_PHASE_STARTING\x10\x01\x12\x16\x0a\x12NODE_PHASE_SERVING\x10\x02\x12\x17\x0a\x13NODE_PH"
+        b"ASE_DRAINING\x10\x032\xdd\x02\x0a\x0fOperatorService\x12H\x0a\x09GetReport\x12\x1c.orbit.node.GetReportReque"
+        b"st\x1a\x1d.orbit.node.GetReportResponse\x12]\x0a\x10ListTransactions\x12#.orbit.node.ListTransactionsRequest"
+        b"\x1a$.orbit.node.ListTransactionsResponse\x12c\x0a\x12ResolveTransaction\x12%.orbit.node.ResolveTransactionR"
+        b"equest\x1a&.orbit.node.ResolveTransactionResponse\x12<\x0a\x05Drain\x12\x18.orbit.node.DrainRequest\x1a\x19."
+        b"orbit.node.DrainResponseb\x06proto3",
         'orbit/node/state.proto':
         b"\x0a\x16orbit/node/state.proto\x12\x0aorbit.node\"{\x0a\x11ListActorsRequest\x12\x12\x0a\x04type\x18\x01 "
         b"\x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x1b\x0a\x09page_size\x18\x03 \x01("

@@ -1,0 +1,43 @@
+"""Publishes whether a node serves and reaches its peers, so that the metrics show what ``orbit-net status`` does."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._base.observe.topics import observed
+from orbit_net.model import NodeStatus
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.readiness import Readiness
+
+_INTERVAL: Final = 1.0
+"""Seconds between events, as for the checks of the state store. An observer may start at any time."""
+
+
+async def publish_checks(parts: NodeParts, readiness: Readiness) -> None:
+    """Emit a ``NodeChecked`` periodically, until cancelled."""
+    from orbit_net._base.observe.actors import NodeChecked  # noqa: PLC0415 - importing a node does not need it
+
+    while True:
+        if observed.actors is not None:
+            event = NodeChecked(
+                node=str(parts.node_id),
+                serves=readiness.serves,
+                unreachable=parts.reach.withdrawn,
+                failing_peers=len(parts.reach.failing),
+                missing_voters=_missing_voters(parts),
+            )
+            observed.actors.tell(event)
+        await anyio.sleep(_INTERVAL)
+
+
+def _missing_voters(parts: NodeParts) -> int:
+    """Return the number of other voters that the directory does not list as running."""
+    if parts.directory.trouble is not None:  # its list is empty or outdated
+        return 0
+    voters = {voter for feature in parts.features for voter in feature.voters()}
+    running = {info.id for info in parts.directory.nodes if info.status is not NodeStatus.STOPPED}
+    return len(voters - running - {parts.node_id})
