@@ -687,11 +687,7 @@ def report_shed(turn: Turn) -> None:
 
 def report_expired(turn: Turn) -> None:
     """Count a turn that has expired before its start, for a cause that its actor does not know."""
-    pacer = current_pacer()
-    if pacer.is_counting:
-        pacer.report_shed(_method_name(turn), "the event loop is busy")
-    else:
-        pacer.report_expired(_method_name(turn))
+    current_pacer().report_expired(_method_name(turn))
 
 
 def _method_name(turn: Turn) -> str:

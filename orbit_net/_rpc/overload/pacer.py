@@ -44,7 +44,7 @@ BUSY: Final = BUDGET / 2
 _REPORTED: Final = 0.05
 """Seconds of waiting from which observers get an event."""
 _WARNED_DELAY: Final = 0.25
-"""Seconds of queue delay from which a node's report warns."""
+"""Seconds of queue delay from which a node's report warns, and of a busy loop that explain an expired turn."""
 _WARNED_FOR: Final = 5.0
 """Seconds for which a node's report warns after a call was shed, so that a monitor that polls sees it."""
 _EXPIRY_CAUSES: Final = "packet loss, a slow state store, slow methods or a burst of calls"
@@ -76,6 +76,7 @@ class Pacer(StartQueue):
         self.thread_limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._pass_began = self._last_pass_began = 0.0
         self._fair_queue = current_fair_queue()
+        self._counting_since = inf
         self._woken = 0
         self._sleeper: object = None
         self._is_deferred = False
@@ -131,6 +132,7 @@ class Pacer(StartQueue):
     def count_passes(self) -> None:
         """Start the callback that runs in each pass."""
         self.is_counting = True
+        self._counting_since = self.backend.clock()
         self._pass_began = stopwatch.now() - self.spent
         self._last_pass_began = self.ready_since = self._pass_began
         self._schedule()
@@ -201,9 +203,13 @@ class Pacer(StartQueue):
             _log.warning(text, count, name, cause, self.delay(now))
 
     def report_expired(self, name: str) -> None:
-        """Count and log a turn that expired before its start, although the event loop was not busy."""
+        """Count and log a turn that expired before its start. It counts as shed if the event loop has stayed busy."""
+        now = self.backend.clock()
+        if self.is_counting and now - self._counting_since >= _WARNED_DELAY:
+            self.report_shed(name, "the event loop is busy")
+            return
         self.expired += 1
-        now = self._expired_at = self.backend.clock()
+        self._expired_at = now
         if count := self._expired_log.count(now):
             text = "%d calls expired waiting for their actors, the last of %s; check for %s"
             _log.warning(text, count, name, _EXPIRY_CAUSES)
