@@ -27,11 +27,17 @@ async def publish_checks(parts: NodeParts, readiness: Readiness) -> None:
                 node=str(parts.node_id),
                 serves=readiness.serves,
                 unreachable=parts.reach.withdrawn,
-                failing_peers=len(parts.reach.failing),
+                failing_peers=_failing_peers(parts),
                 missing_voters=_missing_voters(parts),
             )
             observed.actors.tell(event)
         await anyio.sleep(_INTERVAL)
+
+
+def _failing_peers(parts: NodeParts) -> int:
+    """Return the number of peers to which connections fail, except those that the directory knows to be stopped."""
+    directory = parts.directory
+    return sum(directory.trouble is not None or directory.knows(peer) for peer in parts.reach.failing)
 
 
 def _missing_voters(parts: NodeParts) -> int:

@@ -4,6 +4,7 @@ import logging
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -11,6 +12,8 @@ from anyio import to_thread
 
 from orbit_net._cluster.node.reach.evidence import Steadiness
 from orbit_net._cluster.node.sections import MEMORY
+from orbit_net._tools.cli import status
+from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net.actors import Actor
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig, OrbitNode
@@ -159,6 +162,79 @@ def running(monkeypatch):
             tasks.cancel_scope.cancel()
 
     return running
+
+
+# --- what an operator sees -----------------------------------------------------------------------
+
+
+@pytest.fixture
+def status_of(monkeypatch):
+    """Return the result of ``orbit-net status``, from a machine that can reach all nodes."""
+    monkeypatch.setattr("orbit_net._cluster.node.operator_service.time", SimpleNamespace(monotonic=anyio.current_time))
+    return lambda cluster, name: status._ask([cluster.address(name)], ConnectionOptions(plaintext=True), 0, 3.0)
+
+
+def gauges(cluster, name):
+    """Return the nodes whose gauge is not zero."""
+    families = {instrument.name: readings for instrument, readings in cluster["a"].metrics.families()}
+    return {node.removeprefix("default:") for (node,), value in families[f"orbit.node.{name}"] if value} - {"s"}
+
+
+async def test_status_and_metrics_show_a_cut_link_an_unreachable_node_and_a_total_outage(running, status_of):
+    async with running("abc") as cluster:
+        assert not (await status_of(cluster, "a")).is_failing(strict=True)
+        assert gauges(cluster, "serving") == {"a", "b", "c"}
+
+        cluster.block("c", "drop", sources="a")
+        await within(30, lambda: gauges(cluster, "failing_peers") == {"a"})
+        found = await status_of(cluster, "b")
+        assert found.is_failing()
+        assert [(link.node, link.peer) for link in found.broken_links] == [("a", "c")]
+        assert [link.failing for link in found.links if (link.node, link.target) == ("a", cluster.address("c"))] == [
+            True
+        ]
+
+        cluster.block("c", "drop")
+        await within(60, lambda: gauges(cluster, "unreachable") == {"c"})
+        assert [node.name for node in (await status_of(cluster, "a")).nodes if node.unreachable] == ["c"]
+
+        cluster.firewall.heal()
+        await within(60, lambda: gauges(cluster, "serving") == {"a", "b", "c"})
+        assert not (await status_of(cluster, "a")).is_failing(strict=True)
+
+        cluster.block("s", "refuse")
+        await within(30, lambda: not gauges(cluster, "serving"))
+        assert not (await status_of(cluster, "a")).can_serve
+
+
+async def test_status_passes_during_a_restart_and_tells_a_stopped_voter_from_a_partitioned_one(running, status_of):
+    async with running("abc", "raft") as cluster:
+        source.set("operator")
+        leader = cluster.leader()
+        other, lost = sorted(set("abc") - {leader})
+        cluster.block(lost, "drop", sources=[leader, other, None])  # Raft's connections have no source
+        for name in (leader, other):
+            cluster.block(name, "drop", sources=lost)
+        await within(60, lambda: gauges(cluster, "missing_voters") >= {leader, other})
+        await anyio.sleep(LEASE)
+        found = await status_of(cluster, leader)
+        assert (found.is_failing(), found.absent_voters) == (True, [])
+        assert [node.name for node in found.nodes if node.cut_off] == [lost]
+        cluster.firewall.heal()
+        await within(120, lambda: gauges(cluster, "serving") == {"a", "b", "c"})
+
+        await cluster["c"].drain()
+        await cluster.stop("c")
+        await anyio.sleep(LEASE)
+        found = await status_of(cluster, "a")
+        assert (found.is_failing(), found.is_failing(strict=True), found.absent_voters) == (False, True, ["c"])
+        assert gauges(cluster, "missing_voters") >= {"a", "b"}
+        assert not gauges(cluster, "failing_peers") & {"a", "b"}
+
+        await cluster.start("c")
+        for name in "ca" * 6:
+            assert not (await status_of(cluster, name)).is_failing()
+            await anyio.sleep(1)
 
 
 # --- an unreachable node -------------------------------------------------------------------------
