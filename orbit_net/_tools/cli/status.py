@@ -82,8 +82,19 @@ async def _ask(targets: list[str], connection: ConnectionOptions, interval: floa
                     await watch.changed.wait()
             while not census.has_polled(1):  # the nodes that it has discovered meanwhile
                 await watch.changed.wait()
+            await _rule_out_shutdowns(watch)
             tasks.cancel_scope.cancel()
     return overview(census, anyio.current_time())
+
+
+async def _rule_out_shutdowns(watch: ClusterWatch) -> None:
+    """If a discovered node does not respond, poll the others again: it may have shut down since they listed it."""
+    census, now = watch.census, anyio.current_time()
+    if all(sighting.answers or sighting.is_named for sighting in census):
+        return
+    while any(sighting.answers and sighting.since <= now for sighting in census) or not census.has_polled(1):
+        await watch.changed.wait()
+    census.hide_departed()
 
 
 def print_overview(found: Overview, *, json: bool) -> None:

@@ -4,6 +4,7 @@ import json
 from contextlib import nullcontext
 from dataclasses import asdict
 
+import anyio
 import pytest
 
 from orbit_net._tools.cli import status
@@ -154,24 +155,47 @@ def test_node_that_finishes_its_drain_between_two_polls_is_a_missing_voter():
     assert overview(census, 4.0).is_failing()  # a crash
 
 
-@pytest.mark.anyio
-@pytest.mark.parametrize(("joins_after", "fails"), [(3, False), (1_000, True)])
-async def test_status_waits_for_a_node_that_has_just_started_to_name_the_others(
-    virtual_time, monkeypatch, joins_after, fails
-):
-    async def poll(watch, target, stub):
-        polls = watch.census.find(target).asked
-        if target == address(TWO):
-            found = report(TWO, raft=None, nodes=NAMES[:2])
-        else:
-            nodes = NAMES[:2] if polls >= joins_after else ()
-            found = report(ONE, raft=None, nodes=nodes, not_ready=["starting"], uptime=1.0 + polls / 2)
-        watch.census.hear(target, found, 0.0)
+@pytest.fixture
+def asking(monkeypatch):
+    """Return a function that runs the command's polls. ``respond(target, polls)`` returns a report, or None."""
 
-    monkeypatch.setattr(status.ClusterWatch, "_ask_once", poll)
+    async def ask(respond):
+        async def poll(watch, target, stub):
+            found = respond(target, watch.census.find(target).asked)
+            if found is None:
+                watch.census.miss(target, "refused", anyio.current_time())
+            else:
+                watch.census.hear(target, found, anyio.current_time())
+
+        monkeypatch.setattr(status.ClusterWatch, "_ask_once", poll)
+        return await status._ask([address(ONE)], status.ConnectionOptions(), 0, 3.0)
+
     monkeypatch.setattr(status, "open_channel", lambda target, options: Unconnected())
     monkeypatch.setattr("orbit_net._tools.cli.cluster.watch.OperatorServiceStub", lambda channel, metadata: None)
-    assert (await status._ask([address(ONE)], status.ConnectionOptions(), 0, 3.0)).is_failing() == fails
+    return ask
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("has_crashed", [False, True])
+async def test_node_that_stops_after_it_was_listed_fails_status_only_if_it_crashed(virtual_time, asking, has_crashed):
+    def respond(target, polls):
+        listed = NAMES if has_crashed or not polls else NAMES[:2]
+        return None if target == address(THREE) else current(f"node-{target[7]}", listed=listed)
+
+    found = await asking(respond)
+    assert (found.is_failing(), found.absent_voters) == (has_crashed, [] if has_crashed else [THREE])
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("joins_after", "fails"), [(3, False), (1_000, True)])
+async def test_status_waits_for_a_node_that_has_just_started_to_name_others(virtual_time, asking, joins_after, fails):
+    def respond(target, polls):
+        if target == address(TWO):
+            return report(TWO, raft=None, nodes=NAMES[:2])
+        nodes = NAMES[:2] if polls >= joins_after else ()
+        return report(ONE, raft=None, nodes=nodes, not_ready=["starting"], uptime=1.0 + polls / 2)
+
+    assert (await asking(respond)).is_failing() == fails
 
 
 class Unconnected(nullcontext):

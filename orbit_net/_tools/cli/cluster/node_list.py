@@ -74,6 +74,17 @@ class NodeList:
         elif sighting.report is not None and sighting.report.phase is NodePhase.DRAINING:
             sighting.is_optional = True  # it has finished its shutdown
 
+    def hide_departed(self) -> None:
+        """Hide the discovered nodes that do not respond, and that no responding node lists as active.
+
+        A crashed node stays active in the directory until its lease expires, and one that shuts down does not.
+        """
+        reports = [one.report for one in self._sightings.values() if one.answers and one.report is not None]
+        active = {member.node_id for report in reports for member in report.members if member.status == "ACTIVE"}
+        for sighting in self._sightings.values():
+            if reports and not (sighting.answers or sighting.is_named or sighting.node_id in active):
+                sighting.is_optional = True
+
     def _is_expected(self, silent: LastReports, now: float) -> bool:
         """Return whether an unresponsive node is still a member, or crashed recently."""
         has_left = silent.report is None or silent.report.phase is NodePhase.DRAINING
