@@ -47,6 +47,7 @@ CONNECTIONS = {
     "_cluster/keyspace/server.py": ["Key space forwarding"],
     "_cluster/node/cluster_client.py": ["`connect()`"],
     "_cluster/node/peer_probe.py": ["Probes"],
+    "_cluster/node/reach/probe.py": ["Probes"],
     "_cluster/raft/grpc_transport.py": ["Raft"],
     "_cluster/state/postgres_connection.py": ["State in PostgreSQL"],
     "_cluster/transactions/grpc_transport.py": ["Transactions"],
