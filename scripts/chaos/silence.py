@@ -40,7 +40,7 @@ _CALLERS: Final = 6
 _PAUSE: Final = 1.5
 _RESIDENTS: Final = range(20_000, 20_030)
 """Wallets that only report where they run."""
-_GAVE_UP: Final = ("lost its lease", "leaves the actors")
+_GAVE_UP: Final = ("lost its lease", "leaves the actors", "hands over its actors")
 
 
 class PatientCallers(Callers):
