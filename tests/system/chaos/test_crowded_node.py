@@ -1,11 +1,13 @@
 """One address opens all the calls that it may, 25,600, on the leader of three nodes. It needs an idle machine."""
 
 import sys
+from contextlib import suppress
 
 import anyio
 import pytest
 from benchmarks.isolation.inputs import CROWDS
 
+from orbit_net.errors import Unavailable
 from support.guarded_cluster import Cluster, sending
 from support.guarded_node import TOKEN
 
@@ -31,7 +33,10 @@ async def views_around(name, token, seconds, folders):
             [before] = cluster.initial
             async with sending(CROWDS[name], cluster.ports[before[0].rpartition(":")[2]], token):
                 await anyio.sleep(seconds)
-            return before, await cluster.state(), cluster.log()
+            while True:
+                with suppress(Unavailable):  # during an election
+                    return before, await cluster.state(), cluster.log()
+                await anyio.sleep(0.5)
     finally:
         cluster.stop()
 
