@@ -197,6 +197,12 @@ def test_benchmark_report_partial_last_timeline_bar_is_scaled_to_its_rate():
         assert min(heights[1:]) > 0.75 * max(heights)
 
 
+def test_html_report_renders_if_all_calls_end_in_the_dropped_last_interval():
+    late = report_of(LoadSettings(total=1), lambda caller, number: anyio.sleep(0.101))
+    assert [part.calls for part in late.run.results.timeline.parts] == [0, 1]
+    assert "</html>" in page(late)
+
+
 def test_bench_reports_escape_server_error_text(report):
     for text in (text_of(report), page(report)):
         assert "alert(1)" in text

@@ -109,7 +109,8 @@ def _timeline(report: BenchmarkReport) -> str:
     if not parts:
         return "<p>No call has ended.</p>"
     width = _WIDTH / len(parts)
-    most, longest = max(part.calls / seconds for part, seconds in parts), max(part.longest for part, _ in parts) or 1.0
+    most = max(part.calls / seconds for part, seconds in parts) or 1.0
+    longest = max(part.longest for part, _ in parts) or 1.0
     shapes = []
     for place, (part, seconds) in enumerate(parts):
         calls, errors = part.calls / seconds, part.errors / seconds
