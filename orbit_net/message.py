@@ -56,7 +56,7 @@ from orbit_net._rpc.codec.json_reader import from_dict, from_json
 from orbit_net._rpc.codec.json_values import write_duration, write_timestamp
 from orbit_net._rpc.codec.json_writer import to_dict
 from orbit_net._rpc.codec.oneofs import enforce_oneofs
-from orbit_net._rpc.codec.pool import FILES, URL_PREFIX, find_type, register
+from orbit_net._rpc.codec.pool import FILES, ORBIT_IMPORTERS, URL_PREFIX, find_type, register
 from orbit_net._rpc.codec.runtime import ZERO
 from orbit_net.errors import EncodeError
 
@@ -178,6 +178,8 @@ def register_files(
     :mod:`orbit_net.protobuf` reads them. ``imports`` are copies, used unless another module has the file as its own.
     """
     vars(pool).setdefault(FILES, []).append((files, imports or {}))
+    if any(name.startswith("orbit/") for name in imports or ()):
+        ORBIT_IMPORTERS.add(pool)
 
 
 def get_or_default(message: betterproto2.Message, name: str) -> Any:

@@ -29,6 +29,7 @@ def array_fields(
     possible = {
         field: file.name
         for file in files
+        if not file.installed
         for message in declarations(file)
         if isinstance(message, Message)
         for field in message.fields

@@ -26,6 +26,7 @@ def with_classes(names: Collection[str], files: Sequence[File]) -> list[File]:
     """Return the files whose messages a program may need: :func:`closure` without those that only compilers read.
 
     Those declare options, as ``google/api/annotations.proto`` does. They are included if one of their types is used.
+    Orbit's installed files have classes already, and are left out too.
     """
     for_compilers = {file.name for file in files if file.name == _OPTIONS or any(map(_is_option, _extensions(file)))}
 
@@ -38,16 +39,17 @@ def with_classes(names: Collection[str], files: Sequence[File]) -> list[File]:
             elif isinstance(node, Method):
                 yield from (target.file.name for target in node.targets)
 
-    return _reached(names, files, needs)
+    return _reached(names, [file for file in files if not file.installed], needs)
 
 
 def embedded_imports(own: Sequence[File], files: Sequence[File]) -> list[File]:
     """Return the imports whose descriptors the module of the files ``own`` must contain.
 
     The type of a field is in a module that it imports, which has the descriptors of that file and of its imports.
+    Orbit's installed modules are the exception: they register theirs in another pool.
     """
     fields = (node for file in own for node in file.walk() if isinstance(node, Field) and not node.extended)
-    elsewhere = {field.target.file.name for field in fields if field.target}
+    elsewhere = {field.target.file.name for field in fields if field.target and not field.target.file.installed}
     names = {file.name for file in own}
     reached = _reached(names, files, lambda file: (one.name for one in file.imports if one.name not in elsewhere))
     return [file for file in reached if file.name not in names]

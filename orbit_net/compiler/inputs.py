@@ -13,6 +13,7 @@ from .common_protos import validation_rules
 from .errors import CompileError, Mistake
 from .frontend.file_names import check_name
 from .images import is_built_in, is_image, read_image
+from .orbit_protos import find_orbit_proto
 from .raw import SOURCE_CODE_INFO, without_field
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ def find_inputs(given: Iterable[str], proto_paths: Sequence[Path]) -> Inputs:
             modules |= {module: modules.get(module) or module.is_below(folder) for module in workspace}
         elif found := list(_expand(each, proto_paths, folders)):
             files |= dict.fromkeys(found)
-        elif is_built_in(each) or validation_rules(each):
+        elif is_built_in(each) or find_orbit_proto(each) or validation_rules(each):
             built_in.append(each)
         else:
             mistakes.append(Mistake(f"{each!r} {_reason(each)}"))

@@ -39,7 +39,11 @@ class Names:
             qualified = identifier(f"{pascal_case(message.package)}{message.name}")
             local = self._take(message.name, f"{message.name}Message" if qualified == message.name else qualified)
             self._messages[message] = local
-            self._imports[relative_module(self._package, message.package), message.name] = local
+            if message.root:
+                module = f"{message.root}.{message.package}"
+            else:
+                module = relative_module(self._package, message.package)
+            self._imports[module, message.name] = local
 
     def message(self, message: ClassName) -> str:
         """Return what the module calls a message class that was added."""

@@ -64,6 +64,9 @@ class Namespace:
 
     def reference(self, target: ClassName) -> str:
         """Return the expression for a generated class. It can be evaluated only after the module has run."""
+        if target.root:
+            parent, _, name = f"{target.root}.{target.package}".rpartition(".")
+            return f"{self.use(name, parent, target.package.replace('.', '_'))}.{target.name}"
         if target.package == self._package:
             return target.name
         # The top package has no name that a relative import could use, so its classes are imported one by one.
@@ -77,7 +80,8 @@ class Namespace:
         """Return the blocks of imports for the top of the module."""
         blocks: list[list[str]] = [[], [], []]
         for origin, name in sorted(self._names.keys() - self._packages):
-            block = 2 if origin.startswith(".") else 1 if (origin or name) in ("betterproto2", "orbit_net") else 0
+            top = (origin or name).partition(".")[0]
+            block = 2 if origin.startswith(".") else 1 if top in ("betterproto2", "orbit_net") else 0
             blocks[block].append(self._statement(origin, name))
         return ["\n".join(block) for block in blocks if block]
 

@@ -12,6 +12,7 @@ from .casing import pascal_case
 from .fallback import assign_names
 from .frontend.tree import Message
 from .members import field_names
+from .orbit_protos import ROOT_PACKAGE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -27,10 +28,14 @@ _USED_BY_MESSAGES = "DeprecationWarning"
 
 
 class ClassName(NamedTuple):
-    """A generated class; ``package`` is its Python package within the output, empty for the top."""
+    """A generated class; ``package`` is its Python package within the output, empty for the top.
+
+    ``root`` is the absolute name of another output that has the class, and empty for the current one.
+    """
 
     package: str
     name: str
+    root: str = ""
 
 
 def declarations(scope: File | Message) -> Iterator[Message | Enum]:
@@ -58,7 +63,12 @@ class Symbols(dict["Node", ClassName]):
         self._subpackages = children(self.packages.values())
         scopes: dict[str, dict[str, Node]] = defaultdict(dict)
         for file in files:
-            scopes[self.packages[file.full_name]] |= {local_name(node): node for node in declarations(file)}
+            nodes: dict[str, Node] = {local_name(node): node for node in declarations(file)}
+            if file.installed:  # none of these has a fallback name
+                for name, node in nodes.items():
+                    self[node] = ClassName(file.full_name, pascal_case(name), ROOT_PACKAGE)
+            else:
+                scopes[self.packages[file.full_name]] |= nodes
         for package, nodes in scopes.items():
             self._add_classes(package, nodes)
 

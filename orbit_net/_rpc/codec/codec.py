@@ -228,12 +228,15 @@ def _method(owner: Any, name: str) -> Any:
 
 
 def _check_type(message: Any, message_type: Any) -> None:
-    if isinstance(message, message_type):
-        return
-    expected, given = message_type.__name__, type(message).__name__
-    if expected == given:
-        expected, given = (f"{cls.__module__}.{cls.__qualname__}" for cls in (message_type, type(message)))
-    raise MessageTypeError(expected, given)
+    if not isinstance(message, message_type):
+        raise MessageTypeError(*distinct_names(message_type, type(message)))
+
+
+def distinct_names(expected: type, given: type) -> tuple[str, str]:
+    """Return the names of two classes for an error: with their modules, if they have the same name."""
+    if expected.__name__ != given.__name__:
+        return expected.__name__, given.__name__
+    return f"{expected.__module__}.{expected.__qualname__}", f"{given.__module__}.{given.__qualname__}"
 
 
 def content_type_of(codec: AnyCodec) -> bytes:

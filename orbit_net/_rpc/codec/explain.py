@@ -9,6 +9,7 @@ import math
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._rpc.codec.codec import distinct_names
 from orbit_net._rpc.codec.fields import FIXED, LARGEST_FLOAT, RANGES, VARINT, fields_of
 from orbit_net._rpc.codec.meter import report
 from orbit_net._rpc.codec.runtime import Broken, boolean, budget, prefix, sequence, skip, varints, write
@@ -185,7 +186,8 @@ def explain_message(message: Any, depth: int) -> tuple[str, str] | None:
 
 def _check_message(message: Any, cls: Any, depth: int, path: str) -> None:
     if not isinstance(message, cls):
-        raise _wrong(cls.__name__, message, path)
+        expected, given = distinct_names(cls, type(message))
+        raise _Fault(f"expected {expected}, got {given} {message!r:.80}", 0, path)
     if not depth:
         raise _Fault("nested too deeply", 0, path)
     members: dict[str, str] = {}

@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from orbit_net._base.fork import fork_safe_lock
-from orbit_net._rpc.codec.pool import FILES, PROTOBUF_FILES
+from orbit_net._rpc.codec.pool import FILES, ORBIT_IMPORTERS, PROTOBUF_FILES
 
 _REMEDY: Final = "generate its code and that of its imports again with orbit-net gen, or import its _pb2 module"
 _lock: Final = fork_safe_lock()
@@ -79,15 +79,25 @@ def find_descriptor(cls: Any, name: str, *, method: bool = False) -> Any:
         with suppress(KeyError):  # so that a well-known type converts to its usual class
             return google("descriptor_pool").Default().FindMessageTypeByName(name)
     if hasattr(cls, "__proto_pool__"):
-        state = vars(cls.__proto_pool__)
-        with _lock:
-            folder = state.get("_orbit_net_google") or state.setdefault("_orbit_net_google", _Folder())
-            if folder.modules != len(registered := state.get(FILES, ())):
-                folder.load(list(registered))
-            pool, causes = folder.pool, list(folder.errors.values())[:3]
+        pool, causes = _descriptor_pool(cls.__proto_pool__)
     else:
         pool = cls.DESCRIPTOR.file.pool if hasattr(cls, "DESCRIPTOR") else google("descriptor_pool").Default()
     try:
         return pool.FindMethodByName(name) if method else pool.FindMessageTypeByName(name)
     except KeyError:
+        if method and cls.__module__.startswith("orbit_net.proto.orbit."):
+            # An application's method can take one of Orbit's messages, whose pool does not have that method.
+            for importer in list(ORBIT_IMPORTERS):
+                with suppress(KeyError):
+                    return _descriptor_pool(importer)[0].FindMethodByName(name)
         raise LookupError("; ".join([f"{name!r:.200} has no descriptor", *causes, _REMEDY])) from None
+
+
+def _descriptor_pool(message_pool: Any) -> tuple[Any, list[str]]:
+    """Return the descriptor pool of a generated folder, and the first causes of files that are missing from it."""
+    state = vars(message_pool)
+    with _lock:
+        folder = state.get("_orbit_net_google") or state.setdefault("_orbit_net_google", _Folder())
+        if folder.modules != len(registered := state.get(FILES, ())):
+            folder.load(list(registered))
+        return folder.pool, list(folder.errors.values())[:3]

@@ -12,6 +12,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
+from orbit_net._rpc.codec.codec import distinct_names
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
@@ -76,7 +77,7 @@ class WebJsonCodec:
     def to_value(self, message: Any, message_type: Any) -> Any:
         """Return the JSON of ``message`` as Python values. Raises :class:`EncodeError`."""
         if not isinstance(message, message_type):
-            raise MessageTypeError(message_type.__name__, type(message).__name__)
+            raise MessageTypeError(*distinct_names(message_type, type(message)))
         cls = type(message)
         write = self._writers.get(cls)
         if write is None:

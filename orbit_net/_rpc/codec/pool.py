@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec.failures import UnknownTypeError
@@ -35,8 +36,14 @@ PROTOBUF_FILES: Final = tuple(
 )
 """The files whose descriptors come with google.protobuf, so that generated modules leave them out."""
 
+ORBIT_PACKAGES: Final = ("orbit.consensus", "orbit.node", "orbit.shared", "orbit.transactions")
+"""The proto packages that applications can import. Their classes and their files are in ``orbit_net.proto``."""
+
 FILES: Final = "_orbit_net_files"
 """The attribute of a message pool that lists the arguments of each :func:`orbit_net.message.register_files`."""
+
+ORBIT_IMPORTERS: Final[WeakSet[MessagePool]] = WeakSet()
+"""The pools of the generated folders whose protos import Orbit's."""
 
 _EXTENSIONS: Final = "_orbit_net_extensions"
 
@@ -58,22 +65,28 @@ def extensions_of(cls: Any) -> list[Any]:
 def find_type(any_class: Any, url: str, pool: MessagePool | None = None) -> Any:
     """Return the class for a type URL, of whatever host, from ``pool`` or else the pool of ``any_class``.
 
-    A type that the pool lacks may be a well-known one, one of ``google.rpc``, or from an imported ``_pb2`` module.
+    A type that the pool lacks may be a well-known one, one of ``google.rpc``, from an imported ``_pb2`` module, or
+    one of Orbit's.
     """
     pool = pool or getattr(any_class, "__proto_pool__", None) or sys.modules[any_class.__module__].default_message_pool
     _, slash, name = url.rpartition("/")
     found = pool.url_to_type.get(url) or (slash and pool.url_to_type.get(URL_PREFIX + name))
     if slash and not found:
-        package = name.split(".")[:2]
-        if package in (["google", "protobuf"], ["google", "rpc"]):
-            built_in = import_module(".".join(["orbit_net.proto", *package])).default_message_pool
-            found = built_in.url_to_type.get(URL_PREFIX + name)
+        package = ".".join(name.split(".")[:2])
+        if package in ("google.protobuf", "google.rpc"):
+            found = _installed_type(package, name)
         found = found or google_class(name)
+        if not found and package in ORBIT_PACKAGES:
+            found = _installed_type(package, name)
     if not found:
         raise UnknownTypeError(
             f"cannot unpack the unregistered type {quoted(url, 200)}; import the module that defines it"
         )
     return found
+
+
+def _installed_type(package: str, name: str) -> Any:
+    return import_module(f"orbit_net.proto.{package}").default_message_pool.url_to_type.get(URL_PREFIX + name)
 
 
 def well_known(cls: Any) -> str | None:

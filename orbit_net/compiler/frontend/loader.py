@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net.compiler.common_protos import find_common, missing_hint, validation_rules
 from orbit_net.compiler.errors import CompileError, Mistake
+from orbit_net.compiler.orbit_protos import find_orbit_proto
 
 from .canonical import Canonicalizer
 from .checks import check
@@ -87,7 +88,7 @@ class Loader:
     def add(self, name: str, is_wanted: Callable[[str], bool]) -> bool:
         """Compile one more file if its package ``is_wanted``. Return whether it was found, wanted and valid."""
         file = self._done.get(name) or (self._read(name) if is_canonical(name) else None)
-        if file is None or not is_wanted(file.full_name):
+        if file is None or file.installed or not is_wanted(file.full_name):
             return False
         self._load(name)
         return self._done[name] not in self._invalid
@@ -146,7 +147,11 @@ class Loader:
             path = path or find_common(name)
             if path is None and (rules := validation_rules(name)):
                 return read_descriptor(rules)
-            file = None if path is None else parse(name, _text(path))
+            if path is None and (orbit_path := find_orbit_proto(name)):
+                file = parse(name, _text(orbit_path))
+                file.installed = name not in self._inputs.names
+            else:
+                file = None if path is None else parse(name, _text(path))
         except (OSError, UnicodeError) as error:
             reason = error.strerror if isinstance(error, OSError) and error.strerror else error
             file = File(name=name, tokens=Tokens(""), errors=[(-1, f"cannot be read: {reason}")])
@@ -159,6 +164,9 @@ class Loader:
             return
         file.imported = {one.name: self._done[one.name] for one in file.imports if one.name in self._done}
         file.incomplete = bool(file.errors) or any(one.incomplete for one in file.imported.values())
+        if file.installed:
+            # The installed classes do not accept those of the project's copy of an import.
+            file.installed = all(one.installed for one in file.imported.values() if find_orbit_proto(one.name))
         self._symbols.declare(file)
         Scope(self._symbols, file).link()
         if self._inputs.descriptors:

@@ -313,6 +313,8 @@ class File(Node):
     """It or one of its imports could not be read, so unknown names are not errors of their own."""
     serialized: bytes | None = None
     """Its descriptor, if it was read from one."""
+    installed: bool = False
+    """It is one of Orbit's own files, whose classes are imported from ``orbit_net.proto`` instead of generated."""
     locations: dict[Node, Location] = field(default_factory=dict)
     """The source information of that descriptor."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._rpc.codec.codec import distinct_names
 from orbit_net._rpc.codec.fields import fields_of, is_compilable
 from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.server.web.cookies import escape
@@ -57,7 +58,7 @@ class HttpBodyCodec:
         if not is_download(self._binding):
             return self._rest.encode(message, message_type)
         if not isinstance(message, message_type):
-            raise MessageTypeError(message_type.__name__, type(message).__name__)
+            raise MessageTypeError(*distinct_names(message_type, type(message)))
         if (body := _part(message, self._binding.response_body)) is None:
             return b""
         if not (isinstance(body.data, (bytes, bytearray, memoryview)) and isinstance(body.content_type, str)):
