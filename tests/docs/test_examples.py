@@ -5,7 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
-from itertools import cycle
+from itertools import cycle, product
 from pathlib import Path
 
 import pytest
@@ -27,8 +27,9 @@ LOGGED = {
 """The warnings that a program provokes: Raft nodes that lose their leader, and retries. The others log nothing."""
 RUN = "anyio.run(main)"
 TRIO = 'anyio.run(main, backend="trio")'
-RUNS = sorted({*zip(EXAMPLES, cycle([RUN, TRIO]), strict=False), ("chat/room.py", RUN), ("chat/room.py", TRIO)})
-"""The chat room runs on both loops, because they cancel its handlers differently."""
+ON_BOTH = product(["chat/room.py", "placement/registry.py"], [RUN, TRIO])
+"""The loops cancel the chat room's handlers differently, and the registry is the model of an application on Raft."""
+RUNS = sorted({*zip(EXAMPLES, cycle([RUN, TRIO]), strict=False), *ON_BOTH})
 
 
 @pytest.fixture
@@ -85,7 +86,7 @@ def test_every_example_program_is_listed_in_the_docs():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["chat", "greeter", "library"])
+@pytest.mark.parametrize("name", ["chat", "greeter", "library", "placement"])
 def test_generated_code_of_the_examples_is_up_to_date(name, capsys):
     folder = FOLDER / name
     command = ["gen", f"--proto-path={folder}", f"--out={folder / 'generated'}", "--check"]
