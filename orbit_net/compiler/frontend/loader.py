@@ -148,10 +148,10 @@ class Loader:
             if path is None and (rules := validation_rules(name)):
                 return read_descriptor(rules)
             if path is None and (orbit_path := find_orbit_proto(name)):
-                file = parse(name, _text(orbit_path))
-                file.installed = name not in self._inputs.names
-            else:
-                file = None if path is None else parse(name, _text(path))
+                orbit_file = parse(name, _text(orbit_path))
+                orbit_file.installed = name not in self._inputs.names
+                return orbit_file
+            file = None if path is None else parse(name, _text(path))
         except (OSError, UnicodeError) as error:
             reason = error.strerror if isinstance(error, OSError) and error.strerror else error
             file = File(name=name, tokens=Tokens(""), errors=[(-1, f"cannot be read: {reason}")])
