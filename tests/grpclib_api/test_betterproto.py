@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import aclosing, asynccontextmanager
+from inspect import isasyncgen
+from pathlib import Path
+from types import ModuleType
 
 import anyio
 import betterproto2.grpclib.grpclib_client
@@ -14,6 +18,7 @@ from grpclib.metadata import Deadline
 
 from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net.client import Channel, ConnectionPool
+from orbit_net.codec import JsonCodec
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.testing import ChannelFor
@@ -755,3 +760,28 @@ def test_stub_class_without_one_of_the_streaming_methods_is_left_unchanged(monke
     monkeypatch.setattr(betterproto2.grpclib.grpclib_client, "ServiceStub", ServiceStub)
     compat.install()
     assert vars(ServiceStub) == before
+
+
+# --- JSON and forks --------------------------------------------------------------------------------
+
+
+async def test_betterproto_message_with_none_is_sent_in_binary_and_json(relay):
+    for codec in (None, JsonCodec()):
+        async with serving(relay, codec=codec) as (_, _, stub):
+            assert await stub.say(relay.Note(text="a", number=None)) == relay.Reply(text="A")
+
+
+async def test_bidirectional_call_of_a_fork_is_replaced_only_on_trio(relay, monkeypatch, anyio_backend_name):
+    # A second copy of the library's module, as in a fork or a package that vendors it.
+    library = sys.modules[relay.RelayStub.__mro__[1].__module__]
+    fork = ModuleType("fork.grpc.grpclib_client")
+    fork.__package__ = library.__package__
+    exec(Path(library.__file__).read_text("utf-8"), vars(fork))
+    monkeypatch.setitem(sys.modules, fork.__name__, fork)
+    compat._install_in_forks.cache_clear()  # an earlier case had as many modules
+    async with serving(relay) as (server, channel, _):
+        [path] = [path for path in server._handlers if path.endswith("/Chat")]
+        replies = fork.ServiceStub(channel)._stream_stream(path, [relay.Note(text="a")], relay.Note, relay.Reply)
+        assert isasyncgen(replies) == (anyio_backend_name == "asyncio")
+        with anyio.fail_after(HANG):
+            assert [reply.text async for reply in replies] == ["a"]

@@ -11,6 +11,7 @@ from importlib import import_module
 from pathlib import Path
 
 import anyio
+import betterproto2
 import pytest
 
 from orbit_net import sync
@@ -29,6 +30,8 @@ pytestmark = pytest.mark.anyio
 @pytest.fixture
 def package(release, tmp_path, monkeypatch):
     """The name of the importable proto package that ``release`` generated."""
+    if release in ("18dab76", "3c412de") and betterproto2.__version__.startswith("0.9."):
+        pytest.skip("not applicable: its messages are from the plugin of betterproto2 0.10, and need that version")
     root = f"generated_{release}"
     with tarfile.open(Path(__file__).with_name(f"generated-{release}.tar.gz")) as archive:
         archive.extractall(tmp_path, filter="data")

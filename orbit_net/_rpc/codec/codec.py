@@ -113,7 +113,8 @@ class Codec:
     as with their own methods.
 
     A value that does not fit its field, a missing required field or a second oneof member raises :class:`EncodeError`
-    with the field's path. A message of another class raises :class:`MessageTypeError`. Invalid input raises
+    with the field's path, unless the class is from betterproto2's plugin and can serialize the message itself.
+    A message of another class raises :class:`MessageTypeError`. Invalid input raises
     :class:`DecodeError` with the byte offset and the path. Messages may be nested 100 deep, counting groups and map
     entries, as in Google's parsers. Timestamps and Durations keep their nanoseconds; one that is out of range can be
     forwarded, and raises :class:`DecodeError` when it is used.
@@ -163,8 +164,11 @@ class Codec:
         except EncodeError:
             raise
         except Exception as error:
+            from orbit_net._rpc.codec.betterproto_messages import own_bytes  # noqa: PLC0415 - it loads json
             from orbit_net._rpc.codec.functions import encode_error  # noqa: PLC0415 - as below; here it is loaded
 
+            if (data := own_bytes(message)) is not None:
+                return data
             raise encode_error(message, error) from error
 
     def decode(self, data: bytes, message_type: Any) -> Any:

@@ -6,6 +6,7 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._rpc.codec.betterproto_messages import own_bytes
 from orbit_net._rpc.codec.compilation import counting_decoder_of, decoder_of, encoder_of
 from orbit_net._rpc.codec.explain import explain_bytes, explain_message
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError, SerializeError
@@ -86,6 +87,8 @@ def serialize(message: Any) -> bytes:
     try:
         return encoder_of(type(message))(message)
     except Exception as error:
+        if (data := own_bytes(message)) is not None:
+            return data
         raise SerializeError(*encode_error(message, error).args) from error
 
 

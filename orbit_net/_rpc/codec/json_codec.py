@@ -12,6 +12,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
+from orbit_net._rpc.codec.betterproto_messages import is_betterproto, own_to_dict
 from orbit_net._rpc.codec.codec import distinct_names
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
@@ -40,8 +41,8 @@ dump_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False,
 
 
 def has_json(message_type: Any) -> bool:
-    """Return whether a class has a JSON form: it is a message of betterproto2, google.protobuf or protobuf-py."""
-    return _is_compilable(message_type) or foreign_name(message_type) is not None
+    """Return whether a class has a JSON form: it is a message of a protobuf library that we know."""
+    return _is_compilable(message_type) or foreign_name(message_type) is not None or is_betterproto(message_type)
 
 
 class WebJsonCodec:
@@ -81,8 +82,10 @@ class WebJsonCodec:
         cls = type(message)
         write = self._writers.get(cls)
         if write is None:
-            options = self._options
-            write = dict_writer(cls, **options) if _is_compilable(message_type) else partial(foreign_to_dict, **options)
+            if _is_compilable(message_type):
+                write = dict_writer(cls, **self._options)
+            else:
+                write = partial(own_to_dict if is_betterproto(cls) else foreign_to_dict, **self._options)
             self._writers[cls] = write
         return write(message)
 
@@ -137,7 +140,7 @@ class _ReplyJsonCodec(WebJsonCodec):
 class JsonCodec:
     """A codec that sends messages as ProtoJSON, for a channel of any protocol. Unknown fields are ignored.
 
-    It works with the classes of betterproto2, google.protobuf and protobuf-py. A message with more than
+    It works with the classes of betterproto2, betterproto, google.protobuf and protobuf-py. A message with more than
     ``max_elements`` values fails its call with RESOURCE_EXHAUSTED, which bounds the CPU time of decoding. By default,
     only a message that expands far beyond ordinary data does, as with :class:`Codec`.
     """

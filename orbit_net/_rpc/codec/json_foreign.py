@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec import json_values
+from orbit_net._rpc.codec.betterproto_messages import is_betterproto, own_from_dict
 from orbit_net._rpc.codec.failures import UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import SCALAR_NAMES
 from orbit_net._rpc.codec.foreign import foreign_name
@@ -41,6 +42,8 @@ def is_special(cls: Any) -> bool:
 
 def read_foreign(cls: Any, value: Any, depth: int, *, ignore_unknown: bool) -> Any:
     """Return the message for parsed ProtoJSON. Raises :class:`Invalid` or :class:`ElementLimitError`."""
+    if is_betterproto(cls):
+        return _read_betterproto(cls, value, ignore_unknown)
     if not hasattr(cls, "DESCRIPTOR"):
         _count_masks(cls.desc(), value)
         try:
@@ -52,6 +55,13 @@ def read_foreign(cls: Any, value: Any, depth: int, *, ignore_unknown: bool) -> A
     if not message.IsInitialized():
         raise Invalid(f"the required field {message.FindInitializationErrors()[0]} is not set")
     return message
+
+
+def _read_betterproto(cls: Any, value: Any, ignore_unknown: bool) -> Any:
+    try:
+        return own_from_dict(cls, value, ignore_unknown=ignore_unknown)
+    except Exception as error:
+        raise Invalid(str(error)) from error
 
 
 def _count_masks(described: Any, value: Any) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from betterproto2 import Casing
 
 from orbit_net._rpc.codec import json_values
+from orbit_net._rpc.codec.betterproto_messages import is_strict, own_bytes
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.compilation import compile_function, variant_of
 from orbit_net._rpc.codec.failures import ParseError, SerializeError
@@ -47,7 +48,21 @@ def to_dict(message: Any, casing: Casing = Casing.CAMEL, *, defaults: bool = Fal
 def dict_writer(cls: Any, *, defaults: bool = False, proto_names: bool = False) -> Callable[[Any], Any]:
     """Return :func:`to_dict` with ProtoJSON's options for the instances of one class, without its lookups."""
     options = _Options(Casing.CAMEL, defaults, nulls=not defaults, proto_names=proto_names)
-    return partial(_write, _writer_of(cls, options), options)
+    return partial(_write if is_strict(cls) else _write_as_received, _writer_of(cls, options), options)
+
+
+def _write_as_received(write: Write, options: _Options, message: Any) -> Any:
+    """Write a message of betterproto2's plugin. One that only its own class accepts means what its bytes mean."""
+    try:
+        return _write(write, options, message)
+    except SerializeError as error:
+        if (data := own_bytes(message)) is None:
+            raise
+        try:
+            received = parse(type(message), data)
+        except ParseError:
+            raise error from None
+    return _write(write, options, received)
 
 
 def _write(write: Write | None, options: _Options, message: Any) -> Any:
