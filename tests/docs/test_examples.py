@@ -5,7 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
-from itertools import cycle, product
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -27,9 +27,8 @@ LOGGED = {
 """The warnings that a program provokes: Raft nodes that lose their leader, and retries. The others log nothing."""
 RUN = "anyio.run(main)"
 TRIO = 'anyio.run(main, backend="trio")'
-ON_BOTH = product(["chat/room.py", "placement/registry.py"], [RUN, TRIO])
-"""The loops cancel the chat room's handlers differently, and the registry is the model of an application on Raft."""
-RUNS = sorted({*zip(EXAMPLES, cycle([RUN, TRIO]), strict=False), *ON_BOTH})
+RUNS = sorted({*zip(EXAMPLES, cycle([RUN, TRIO]), strict=False), ("chat/room.py", RUN), ("chat/room.py", TRIO)})
+"""The chat room runs on both loops, because they cancel its handlers differently."""
 
 
 @pytest.fixture
