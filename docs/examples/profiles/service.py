@@ -25,9 +25,8 @@ class Profiles(protos.profiles.services.ProfilesBase):
 
     async def update(self, request: Any) -> Any:
         """Replace the fields that the mask names."""
-        mask = request.update_mask
         try:
-            apply_mask(mask, request.profile, self._profile, replace_message_field=True, replace_repeated_field=True)
+            apply_mask(request.update_mask, request.profile, self._profile, aip134=True)
         except ValueError as error:
             current_call().abort(Status.INVALID_ARGUMENT, str(error))
         self._changed.set()

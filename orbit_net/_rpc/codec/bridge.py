@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeVar, cast
 
-from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec.codec import MessageCodec
-from orbit_net._rpc.codec.fields import fields_of
 from orbit_net._rpc.codec.google_pools import find_descriptor, google
 
 _Message = TypeVar("_Message")
@@ -65,7 +63,7 @@ def to_google(message: object, cls: type[Any] | None = None, /) -> Any:
     ``cls`` is the class from a ``_pb2`` module; by default one is built from :func:`descriptor_of`. Raises
     :class:`TypeError` if it is another protobuf type, and :class:`~orbit_net.errors.CodecError` for an invalid value.
     """
-    return _convert(message, cls or class_of(descriptor_of(message)))
+    return convert(message, cls or class_of(descriptor_of(message)))
 
 
 def from_google(message: object, cls: type[_Message], /) -> _Message:
@@ -74,47 +72,7 @@ def from_google(message: object, cls: type[_Message], /) -> _Message:
     Raises :class:`TypeError` if that is another protobuf type, and :class:`~orbit_net.errors.CodecError` if a required
     field is missing.
     """
-    return _convert(message, cls)
-
-
-def apply_mask(
-    mask: object,
-    source: _Message,
-    destination: _Message,
-    *,
-    replace_message_field: bool = False,
-    replace_repeated_field: bool = False,
-) -> None:
-    """Copy the fields that a mask names into ``destination``, with google.protobuf's ``FieldMask.MergeMessage``.
-
-    Args:
-        mask: A ``FieldMask``, whose paths have the names in the proto. One without paths changes nothing.
-        source: The message with the new values.
-        destination: The message to change. It shares no object with ``source``, and is unchanged after an error.
-        replace_message_field: Replace a message that a path ends at, instead of merging into it.
-        replace_repeated_field: Replace a list or map, instead of adding to it.
-
-    Raises:
-        ValueError: ``mask`` or ``source`` is None, as in a request without it, or a path names no field.
-        TypeError: ``mask`` is no ``FieldMask``, or the messages are of different protobuf types.
-    """
-    if mask is None or source is None:
-        raise ValueError(f"the {'field mask' if mask is None else 'message with the new values'} is missing")
-    field_mask = google("field_mask_pb2").FieldMask
-    paths = list(dict.fromkeys(_convert(mask, field_mask).paths))
-    target: Any = destination
-    merged = target if hasattr(target, "DESCRIPTOR") else to_google(target)
-    for path in paths:
-        # The C extension reads a name only up to a null character.
-        if "\0" in path or not field_mask(paths=[path]).IsValidForDescriptor(merged.DESCRIPTOR):
-            raise ValueError(f"the field mask path {quoted(path)} names no field of {merged.DESCRIPTOR.full_name}")
-    values = _convert(source, type(merged))
-    field_mask(paths=paths).MergeMessage(values, merged, replace_message_field, replace_repeated_field)
-    if merged is not target:
-        result, named = _convert(merged, type(target)), {path.partition(".")[0] for path in paths}
-        for field in fields_of(type(target)):
-            if field.proto_name in named:
-                setattr(target, field.name, getattr(result, field.name))
+    return convert(message, cls)
 
 
 def class_of(descriptor: Any) -> Any:
@@ -130,7 +88,8 @@ def _name(cls: Any) -> str:
     return str(name)
 
 
-def _convert(message: object, cls: type[_Message]) -> _Message:
+def convert(message: object, cls: type[_Message]) -> _Message:
+    """Return a copy of a message as another class of the same protobuf type. Raises :class:`TypeError`."""
     if isinstance(message, type):
         raise TypeError(f"expected a message, not the class {message.__name__}")
     if (given := _name(type(message))) != _name(cls):

@@ -1,6 +1,8 @@
 """Descriptors, options, conversion and field masks, compared with google.protobuf's own classes."""
 
 import copy
+import dataclasses
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
@@ -105,6 +107,56 @@ def test_invalid_mask_changes_nothing(path):
     with pytest.raises(ValueError, match="field mask"):
         apply_mask(None if path is None else FieldMask(["end", path]), Everything(end=2), destination)
     assert destination == before
+
+
+STORED = Everything(text="a", end=1, inside=Everything(end=2, value=3), many=[Everything()], known=WellKnown())
+
+
+@pytest.mark.parametrize(
+    ("paths", "source", "changes"),
+    [
+        (["inside.end"], Everything(), {"inside": Everything(value=3)}),
+        (["inside"], Everything(inside=Everything(data="x")), {"inside": Everything(data="x")}),
+        (["scalars.a_float", "self.end"], Everything(), {}),
+        (["many", "end"], Everything(many=[Everything(end=5)]), {"many": [Everything(end=5)], "end": 0}),
+        (["self.end", "number"], Everything(number=7), {"text": None, "number": 7}),
+        ([], Everything(inside=Everything(end=9)), {"inside": Everything(end=9, value=3)}),
+        (None, Everything(flag=False, scalars=Scalars()), {"text": None, "flag": False, "scalars": Scalars()}),
+        (None, Everything(inside=Everything()), {}),
+        (None, Everything(), {}),
+    ],
+)
+def test_update_follows_aip_134(paths, source, changes):
+    ours, foreign = copy.deepcopy(STORED), theirs(STORED)
+    for destination in (ours, foreign):
+        apply_mask(None if paths is None else FieldMask(paths), source, destination, aip134=True)
+    assert ours == dataclasses.replace(STORED, **changes)
+    assert foreign == theirs(ours)
+
+
+def test_update_without_a_mask_replaces_a_time_as_a_whole():
+    noon = datetime(2030, 1, 1, 12, tzinfo=UTC)
+    stored = Everything(at=noon.replace(microsecond=5))
+    apply_mask(None, Everything(at=noon), stored, aip134=True)
+    assert stored.at == noon
+
+
+@pytest.mark.slow
+@seed(1)
+@settings(max_examples=50)
+@given(CLASSES, st.data())
+def test_update_of_all_fields_gives_the_source(cls, data):
+    source, destination = data.draw(messages(cls)), data.draw(messages(cls))
+    apply_mask(FieldMask(["*"]), source, destination, aip134=True)
+    assert text(theirs(destination)) == text(theirs(source))
+
+
+@pytest.mark.parametrize("path", ["*", "other", "many.end"])
+def test_invalid_update_changes_nothing(path):
+    destination = theirs(STORED)
+    with pytest.raises(ValueError, match="field mask"):
+        apply_mask(FieldMask(["end", path]), Everything(), destination, aip134=True)
+    assert destination == theirs(STORED)
 
 
 def test_conversion_keeps_unknown_fields_and_takes_a_pb2_class():
