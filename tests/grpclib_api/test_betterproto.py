@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from contextlib import aclosing, asynccontextmanager
-from inspect import isasyncgen
 from pathlib import Path
 from types import ModuleType
 
@@ -771,17 +770,21 @@ async def test_betterproto_message_with_none_is_sent_in_binary_and_json(relay):
             assert await stub.say(relay.Note(text="a", number=None)) == relay.Reply(text="A")
 
 
-async def test_bidirectional_call_of_a_fork_is_replaced_only_on_trio(relay, monkeypatch, anyio_backend_name):
+async def test_fork_works_on_asyncio_and_is_reported_once_on_trio(relay, monkeypatch, caplog, anyio_backend_name):
     # A second copy of the library's module, as in a fork or a package that vendors it.
     library = sys.modules[relay.RelayStub.__mro__[1].__module__]
     fork = ModuleType("fork.grpc.grpclib_client")
     fork.__package__ = library.__package__
     exec(Path(library.__file__).read_text("utf-8"), vars(fork))
     monkeypatch.setitem(sys.modules, fork.__name__, fork)
-    compat._install_in_forks.cache_clear()  # an earlier case had as many modules
-    async with serving(relay) as (server, channel, _):
-        [path] = [path for path in server._handlers if path.endswith("/Chat")]
-        replies = fork.ServiceStub(channel)._stream_stream(path, [relay.Note(text="a")], relay.Note, relay.Reply)
-        assert isasyncgen(replies) == (anyio_backend_name == "asyncio")
-        with anyio.fail_after(HANG):
-            assert [reply.text async for reply in replies] == ["a"]
+    compat._find_forks.cache_clear()  # an earlier case had as many modules
+    compat._warn_of_fork.cache_clear()
+    for _ in range(2):
+        async with serving(relay) as (server, channel, _):
+            if anyio_backend_name == "asyncio":
+                [path] = [path for path in server._handlers if path.endswith("/Chat")]
+                replies = fork.ServiceStub(channel)._stream_stream(
+                    path, [relay.Note(text="a")], relay.Note, relay.Reply
+                )
+                assert [reply.text async for reply in replies] == ["a"]
+    assert caplog.text.count("the stubs of fork.grpc.grpclib_client") == (anyio_backend_name == "trio")

@@ -8,22 +8,21 @@
 - Server streaming nests a generator that is not closed when the caller stops early, so the call would be cancelled only
   by the garbage collector.
 
-Forks and vendored copies are recognized by the name of their module. They may have changed these methods, so only the
-one that cannot work is replaced: bidirectional streaming, on trio.
-
-Stubs on other libraries' channels keep the original behavior.
+Stubs on other libraries' channels keep the original behavior. Forks and vendored copies are not patched, since they may
+have changed these methods. On trio they get a warning.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
 from contextlib import suppress
-from functools import lru_cache, partial, wraps
+from functools import cache, lru_cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Self
 
 from grpclib.const import Cardinality
 
-from orbit_net._base.aio.backend import any_loop_runs, current_backend
+from orbit_net._base.aio.backend import current_backend
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -34,6 +33,8 @@ if TYPE_CHECKING:
 _MODULES = ("betterproto2.grpclib.grpclib_client", "betterproto.grpc.grpclib_client")
 _FORK_SUFFIXES = (".grpclib.grpclib_client", ".grpc.grpclib_client")
 _MARK = "__orbit_net__"
+
+_log = logging.getLogger("orbit_net.client")
 
 
 class CallMaker:
@@ -54,31 +55,29 @@ def install() -> None:
         if module is not None and not hasattr(getattr(module.ServiceStub, "_stream_stream", None), _MARK):
             with suppress(AttributeError):  # a version with other methods keeps them
                 _replace(module.ServiceStub)
-    _install_in_forks(len(sys.modules))
+
+
+def warn_of_forks() -> None:
+    """On trio, log once for each imported fork of betterproto that its bidirectional calls cannot work."""
+    if current_backend().asyncio_task is None:
+        _find_forks(len(sys.modules))
 
 
 @lru_cache(maxsize=1)
-def _install_in_forks(_module_count: int) -> None:
-    """Patch the stub base classes of forks. The argument limits the search to once after each import."""
+def _find_forks(_module_count: int) -> None:
+    """The argument limits the search to once after each import."""
     for name, module in sys.modules.copy().items():
         if name.endswith(_FORK_SUFFIXES) and name not in _MODULES and hasattr(module, "asyncio"):
-            with suppress(AttributeError):
-                _replace_in_fork(module.ServiceStub)
+            _warn_of_fork(name)
 
 
-def _replace_in_fork(stub: Any) -> None:
-    original = stub._stream_stream  # noqa: SLF001
-    if hasattr(original, _MARK):
-        return
-
-    @wraps(original)
-    def _stream_stream(self: Any, *arguments: Any, **options: Any) -> Any:
-        on_trio = any_loop_runs() and current_backend().asyncio_task is None
-        hangs = on_trio and isinstance(self.channel, CallMaker)
-        return (_bidirectional if hangs else original)(self, *arguments, **options)
-
-    setattr(_stream_stream, _MARK, True)
-    stub._stream_stream = _stream_stream  # noqa: SLF001
+@cache
+def _warn_of_fork(module: str) -> None:
+    _log.warning(
+        "the stubs of %s send the requests of a bidirectional call from an asyncio task, so on trio such a call waits "
+        "until its deadline: run on asyncio, or generate the stubs with orbit-net gen",
+        module,
+    )
 
 
 def _replace(stub: Any) -> None:
@@ -112,23 +111,17 @@ def _replace(stub: Any) -> None:
         if not isinstance(self.channel, CallMaker):
             replies: AsyncIterator[Any] = stream_stream(self, route, requests, request_type, response_type, **options)
             return replies
-        return _bidirectional(self, route, requests, request_type, response_type, **options)
+        call = _request(self, route, Cardinality.STREAM_STREAM, request_type, response_type, options)
+
+        async def begin() -> None:
+            await call.send_request()
+            call.start_sender(requests)
+
+        return _Replies(call, begin)
 
     setattr(_stream_stream, _MARK, True)
     stub._unary_stream, stub._stream_unary = _unary_stream, _stream_unary  # noqa: SLF001
     stub._stream_stream = _stream_stream  # noqa: SLF001
-
-
-def _bidirectional(
-    stub: Any, route: str, requests: Any, request_type: type[Any], response_type: type[Any], **options: Any
-) -> AsyncIterator[Any]:
-    call = _request(stub, route, Cardinality.STREAM_STREAM, request_type, response_type, options)
-
-    async def begin() -> None:
-        await call.send_request()
-        call.start_sender(requests)
-
-    return _Replies(call, begin)
 
 
 def _request(

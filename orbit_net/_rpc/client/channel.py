@@ -372,6 +372,7 @@ class Channel(compat.CallMaker, Openable):
             raise entered_twice("a channel")
         compat.install()
         self._owner.open_nowait()
+        compat.warn_of_forks()
         self._owner.start_soon(self.run)
         self.attach(self._owner)
         return self
