@@ -3,26 +3,41 @@
 import os
 from importlib.metadata import entry_points
 
-from opentelemetry.trace import ProxyTracerProvider, get_tracer_provider
+from opentelemetry.trace import ProxyTracerProvider, TracerProvider, get_tracer_provider
 
 from orbit_net.errors import ConfigurationError
-from orbit_net.telemetry.traces import automatic
+from orbit_net.telemetry._automatic import automatic
 
 
 class Instrumentor:
-    """The ``opentelemetry_instrumentor`` entry point. It has no base class, so that a node needs only the API."""
+    """The ``opentelemetry_instrumentor`` entry point. It has no base class, so that a node needs only the API.
+
+    As with OpenTelemetry's own instrumentors, all instances are one: any can undo what another has done.
+    """
 
     def instrumentation_dependencies(self) -> tuple[str, ...]:
         """Return the packages that must be installed: none but this one."""
         return ()
 
-    def instrument(self, **_: object) -> None:
-        """Start tracing with the global tracer provider."""
-        automatic.update(self, explicit=False, is_open=True)
+    def instrument(self, *, tracer_provider: TracerProvider | None = None, **_: object) -> None:
+        """Start tracing, by default with the global tracer provider."""
+        automatic.start(Instrumentor, tracer_provider)
 
     def uninstrument(self, **_: object) -> None:
-        """Stop tracing, unless another instrumentor is active."""
-        automatic.update(self, explicit=False, is_open=False)
+        """Stop tracing, unless a node has ``telemetry.traces``."""
+        automatic.stop(Instrumentor)
+
+
+class NodeTracing:
+    """The tracing of one node."""
+
+    def start(self) -> None:
+        """Start tracing."""
+        automatic.start(self)
+
+    def stop(self) -> None:
+        """Stop tracing, unless another node or the instrumentor is active."""
+        automatic.stop(self)
 
 
 def require_provider() -> None:

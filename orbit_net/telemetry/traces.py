@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, ClassVar, Final, Self
 
-from opentelemetry.context import attach, get_current, get_value
+from opentelemetry.context import attach, get_current
 from opentelemetry.propagate import get_global_textmap
 from opentelemetry.trace import SpanKind, StatusCode, get_tracer, set_span_in_context
 
 import orbit_net
-from orbit_net._base.fork import fork_safe_lock
 from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.public import set_module
@@ -21,6 +20,8 @@ from orbit_net.telemetry.trace_context import TraceFields, Untraced, declined
 from orbit_net.telemetry.transaction_traces import TransactionTraces
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from opentelemetry.context import Context
     from opentelemetry.propagators.textmap import TextMapPropagator
     from opentelemetry.trace import Span, TracerProvider
@@ -43,7 +44,7 @@ _SHARED: Final = frozenset(
 """Long-lived streams between nodes, which multiplex many operations and so belong to no single trace."""
 
 
-class _Traced(CallObserver):
+class TracedCall(CallObserver):
     """A call that is being recorded: its span, and those of its attempts. At a server the call is its only attempt."""
 
     __slots__ = ("_attempts", "_context", "_delayed", "_name", "_span", "_traces")
@@ -100,7 +101,10 @@ class _Traced(CallObserver):
             self.attempt_ended(call.last)
         if self in self._traces.open_calls:
             self._traces.open_calls.remove(self)
-            _end(self._span, call.status, call.message)
+            self._end_span(call)
+
+    def _end_span(self, call: CallRecord) -> None:
+        _end(self._span, call.status, call.message)
 
     def give_up(self) -> None:
         """End the spans as they are."""
@@ -129,18 +133,20 @@ class Traces:
             await GreeterStub(channel).say(Hello(name="Ada"))
     """
 
+    _traced: ClassVar = TracedCall
+
     def __init__(
         self, tracer_provider: TracerProvider | None = None, *, propagator: TextMapPropagator | None = None
     ) -> None:
         self.tracer = get_tracer("orbit_net", orbit_net.__version__, tracer_provider)
         self.fields = TraceFields(get_global_textmap() if propagator is None else propagator)
-        self.open_calls: set[_Traced] = set()
+        self.open_calls: set[TracedCall] = set()
         self._others = [kind(self.tracer, self.fields) for kind in (InvocationTraces, TransactionTraces, RaftTraces)]
         self._observations: list[Observation | CallObservation] = []
 
     def open(self) -> Self:
         """Start tracing new calls. Has no effect if already open."""
-        automatic.update(self, explicit=True, is_open=True)
+        explicit.update(self, is_open=True)
         self._subscribe()
         return self
 
@@ -160,7 +166,7 @@ class Traces:
     def close(self) -> None:
         """Stop tracing, and end the spans of calls in flight."""
         self._unsubscribe()
-        automatic.update(self, explicit=True, is_open=False)
+        explicit.update(self, is_open=False)
         while self.open_calls:
             self.open_calls.pop().give_up()
 
@@ -196,56 +202,46 @@ class Traces:
         attach(context)
 
     def _start(self, prefix: str, call: CallRecord, parent: Context, kind: SpanKind) -> tuple[Span, str]:
-        name = call.method.removeprefix("/").replace("/", ".")
-        service, _, method = call.method[1:].rpartition("/")
-        # Those of opentelemetry-instrumentation-grpc. They are set at the start, so that a sampler sees them.
-        attributes = {"rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
+        name, attributes = self._describe(call)
+        # The attributes are set at the start, so that a sampler sees them.
         return self.tracer.start_span(f"{prefix}.{name}", parent, kind, attributes), name
 
+    def _describe(self, call: CallRecord) -> tuple[str, dict[str, str | int]]:
+        """Return the name of a call's spans without their prefix, and the attributes."""
+        return span_name(call), rpc_attributes(call)
+
     def _record(self, call: CallRecord, span: Span, context: Context, name: str) -> None:
-        traced = _Traced(self, span, context, name, call.side)
+        traced = self._traced(self, span, context, name, call.side)
         self.open_calls.add(traced)
         call.observers.append(traced)
         call.tells = True
 
 
-class _GlobalTraces(Traces):
-    """Traces native calls with OpenTelemetry's global provider and propagator."""
-
-    def _begin(self, call: CallRecord) -> None:
-        # The adapter's calls are left to grpcio's instrumentation. They include the OTLP exporter's own.
-        if call.is_grpcio or (call.side == "client" and get_value("suppress_instrumentation")):
-            return
-        self.fields.use(get_global_textmap())  # the program may set it after the instrumentor has started
-        super()._begin(call)
-
-
-class _Automatic:
-    """The tracing that instrumentors and nodes share, so that each call is traced once.
-
-    It runs while one of them is open, and no explicit :class:`Traces` is.
-    """
+class _Explicit:
+    """The open :class:`Traces` of the program, during which automatic tracing pauses."""
 
     def __init__(self) -> None:
-        self._lock = fork_safe_lock()
-        self._explicit: set[object] = set()
-        self._implicit: set[object] = set()
-        self._traces: Traces | None = None
+        self.open: set[Traces] = set()
+        self.on_change: Callable[[], None] = lambda: None
 
-    def update(self, owner: object, *, explicit: bool, is_open: bool) -> None:
-        """Record that ``owner`` has opened or closed. Calls in flight keep their spans."""
-        with self._lock:
-            owners = self._explicit if explicit else self._implicit
-            (owners.add if is_open else owners.discard)(owner)
-            if self._implicit and not self._explicit:
-                self._traces = self._traces or _GlobalTraces()
-                self._traces._subscribe()  # noqa: SLF001
-            elif self._traces is not None:
-                self._traces._unsubscribe()  # noqa: SLF001
-                self._traces = None
+    def update(self, traces: Traces, *, is_open: bool) -> None:
+        """Record that ``traces`` has opened or closed."""
+        (self.open.add if is_open else self.open.discard)(traces)
+        self.on_change()
 
 
-automatic: Final = _Automatic()
+explicit: Final = _Explicit()
+
+
+def span_name(call: CallRecord) -> str:
+    """Return the name of a call's spans without their prefix."""
+    return call.method.removeprefix("/").replace("/", ".")
+
+
+def rpc_attributes(call: CallRecord) -> dict[str, str | int]:
+    """Return the attributes that opentelemetry-instrumentation-grpc gives a call's method."""
+    service, _, method = call.method[1:].rpartition("/")
+    return {"rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
 
 
 def _end(span: Span, status: Status, message: str | None) -> None:

@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 
 import pytest
+from grpclib.exceptions import GRPCError
 from opentelemetry import context, propagate, trace
 from opentelemetry.propagators.composite import CompositePropagator
 from opentelemetry.sdk.trace import TracerProvider
@@ -11,12 +12,15 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from orbit_net import grpcio
 from orbit_net._base.observe.topics import observed
+from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.server import Server
+from orbit_net.status import Status
 from orbit_net.telemetry._instrumentor import Instrumentor
 from orbit_net.telemetry.opentelemetry import Traces
 from orbit_net.testing import ChannelFor
-from support.echo import EchoStub, RawCodec, running
+from support.echo import Echo, EchoStub, RawCodec, running
 from support.spans import named
 
 pytestmark = pytest.mark.anyio
@@ -76,12 +80,84 @@ async def test_node_with_traces_needs_a_provider(monkeypatch):
         node()
 
 
-async def test_spans_have_the_rpc_attributes(exporter):
-    with instrumented(), pytest.raises(RpcError):
-        async with ChannelFor([], RawCodec()) as channel:
-            await EchoStub(channel).unary(b"x")
-    expected = {"rpc.system": "grpc", "rpc.service": "test.Echo", "rpc.method": "Unary", "rpc.grpc.status_code": 12}
+class Failing(Echo):
+    async def unary(self, request):
+        if request == b"bug":
+            raise KeyError("x" * 100_000)
+        raise GRPCError(Status[request.decode()], "no")
+
+
+async def failed_spans(exporter, request, services=(Failing,)):
+    """Return the server's and the client's span of a failed call."""
+    exporter.clear()
+    async with ChannelFor([service() for service in services], RawCodec()) as channel:
+        with pytest.raises(RpcError):
+            await EchoStub(channel).unary(request)
+    spans = {span.kind.name: span for span in exporter.get_finished_spans()}
+    return spans["SERVER"], spans["CLIENT"]
+
+
+async def test_spans_have_the_rpc_attributes_and_the_address_of_the_server(exporter):
+    with instrumented():
+        async with Server([Echo()], codec=RawCodec()) as server:
+            [target] = await server.listen("127.0.0.1:0")
+            async with Channel(target, codec=RawCodec()) as channel:
+                await EchoStub(channel).unary(b"x")
+    expected = {"rpc.system": "grpc", "rpc.service": "test.Echo", "rpc.method": "Unary", "rpc.grpc.status_code": 0}
+    expected |= {"server.address": "127.0.0.1", "server.port": int(target.rpartition(":")[2])}
     assert [named(exporter.get_finished_spans(), name).attributes for name in ONCE[1:]] == [expected] * 2
+
+
+async def test_only_faults_of_the_server_are_errors_of_its_span_unless_traces_are_explicit(exporter):
+    errors = set()
+    with instrumented():
+        for status in set(Status) - {Status.OK}:
+            server, client = await failed_spans(exporter, status.name.encode())
+            assert not client.status.is_ok
+            assert server.attributes["rpc.grpc.status_code"] == status.value
+            if not server.status.is_ok:
+                errors.add(status.name)
+        with Traces():
+            server, _ = await failed_spans(exporter, b"NOT_FOUND")
+    assert errors == {"UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"}
+    assert not server.status.is_ok
+
+
+async def test_exception_of_a_handler_is_a_short_event_of_the_servers_span(exporter):
+    with instrumented():
+        server, _ = await failed_spans(exporter, b"bug")
+    [event] = [event.attributes for event in server.events if event.name == "exception"]
+    assert event["exception.type"] == "KeyError"
+    assert "in unary" in event["exception.stacktrace"]
+    assert sum(map(len, event.values())) < 40_000
+
+
+async def test_unknown_path_is_no_name_of_a_servers_span(exporter):
+    with instrumented():
+        server, _ = await failed_spans(exporter, b"x", services=())
+    assert (server.name, server.attributes["rpc.method"]) == ("Recv._OTHER", "_OTHER")
+    assert "rpc.service" not in server.attributes
+
+
+async def test_routed_call_that_succeeds_has_the_name_of_its_method(exporter):
+    handlers = Echo().__mapping__()
+    with instrumented():
+        async with Server([], codec=RawCodec(), router=lambda call: handlers[call.method]) as server:
+            [target] = await server.listen("127.0.0.1:0")
+            async with Channel(target, codec=RawCodec()) as channel:
+                await EchoStub(channel).unary(b"x")
+    assert names(exporter) == ONCE
+
+
+async def test_given_provider_is_used_until_any_instance_uninstruments(exporter):
+    provider, own = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(own))
+    async with node():
+        Instrumentor().instrument(tracer_provider=provider)
+        assert (await spans_of_a_call(exporter), names(own)) == ([], ONCE)
+        Instrumentor().uninstrument()
+        assert await spans_of_a_call(exporter) == ONCE
+    assert await spans_of_a_call(exporter) == []
 
 
 async def test_later_propagator_and_suppression_are_honoured(exporter, monkeypatch):

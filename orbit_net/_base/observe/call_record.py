@@ -123,6 +123,9 @@ class CallObserver:
     def message_received(self, attempt: AttemptRecord, size: int, compressed_size: int) -> None:
         """A message was consumed, and counted."""
 
+    def handler_failed(self, error: BaseException, /) -> None:
+        """The handler has raised an exception that is no status. Server only."""
+
     def ended(self, call: CallRecord, /) -> None:
         """The call has ended."""
 

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, NodeId, NodeInfo
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import ServerStream
-    from orbit_net.telemetry._instrumentor import Instrumentor
+    from orbit_net.telemetry._instrumentor import NodeTracing
     from orbit_net.telemetry.prometheus import MetricsServer
     from orbit_net.transactions import Behaviour, TransactionNode
 
@@ -277,7 +277,7 @@ class OrbitNode(Openable):
         else:
             await self._page.open()
         if self._traces is not None:
-            self._traces.instrument()
+            self._traces.start()
         # The logs are recovered before any call is served. Actors open last, so that they close first.
         for feature in self._parts.features:
             await feature.open()
@@ -384,7 +384,7 @@ class OrbitNode(Openable):
         finally:
             self.metrics.close()
             if self._traces is not None:
-                self._traces.uninstrument()
+                self._traces.stop()
             self._links.close()
             if self._tasks.opened:
                 self._readiness.enter(Stage.GONE)  # ends run()
@@ -494,13 +494,13 @@ def service_names(services: Collection[Any]) -> list[str]:
     return sorted({path.split("/")[1] for path in handlers_by_path(services)})
 
 
-def _new_traces() -> Instrumentor:
+def _new_traces() -> NodeTracing:
     try:
-        from orbit_net.telemetry._instrumentor import Instrumentor, require_provider  # noqa: PLC0415 - an extra
+        from orbit_net.telemetry._instrumentor import NodeTracing, require_provider  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:
         raise ConfigurationError(f"telemetry.traces needs {error.name}: {install_command('otel')}") from None
     require_provider()
-    return Instrumentor()
+    return NodeTracing()
 
 
 def _new_page(address: str | None, metrics: Metrics) -> MetricsServer | None:

@@ -126,7 +126,6 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     _unfinished: bytes | Reading | None = None
     """A request whose hooks were cancelled, or that is being decoded. The next receive continues with it."""
     _arrival: Arrival | None = None
-    _report: ServerReport | None = None
     _thread: HandlerThread | None = None
     _http: HttpContext | None = None
     cancelled = False

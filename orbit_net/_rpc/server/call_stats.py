@@ -29,6 +29,7 @@ class ServerReport(Meter):
 
     __slots__ = (
         "_arrived",
+        "_block",
         "_handler",
         "_router",
         "added",
@@ -44,7 +45,7 @@ class ServerReport(Meter):
     def __init__(self, arrival: Arrival, head: RequestHead, stream: CallStream, router: object = None) -> None:
         """Offer the call to each observer, and count its messages if any of them subscribes."""
         handler, block = head.handler, stream.headers
-        self._handler, self._router = handler, router
+        self._handler, self._router, self._block = handler, router, block
         self.side: Side = "server"
         self.method = head.path
         self.target = ""
@@ -80,6 +81,12 @@ class ServerReport(Meter):
         function = self._handler.func if self._handler is not None and self.registered else self._router
         return getattr(getattr(function, "__self__", None), "_is_grpcio", False)
 
+    @property
+    def authority(self) -> bytes:
+        """The request's ``:authority``, or else its ``host``."""
+        authority: bytes | None = getattr(self._block, "pseudo", {}).get(b":authority")
+        return authority or next((value for name, value in self.fields if name == b"host"), b"")
+
     @classmethod
     def emit_rejected(
         cls, arrival: Arrival, head: RequestHead, stream: CallStream, status: Status, message: str | None
@@ -87,6 +94,14 @@ class ServerReport(Meter):
         """Report the start and end of a call that never reached a handler."""
         # In a copy of the context, so that variables an observer sets do not leak into later calls.
         copy_context().run(lambda: cls(arrival, head, stream).end(status, message))
+
+    def handler_failed(self, error: BaseException) -> None:
+        """Report an exception of the handler that is no status."""
+        for observer in self.observers:
+            try:
+                observer.handler_failed(error)
+            except BaseException as own_error:  # noqa: BLE001 - an observer must not fail the call
+                failed(observer, own_error)
 
     def end(self, status: Status, message: str | None) -> None:
         """Report the end of the call."""

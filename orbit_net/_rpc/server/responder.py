@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.metadata import MetadataLike, MetadataValue
     from orbit_net._rpc.interceptor import CallHooks, MessageHook
+    from orbit_net._rpc.server.call_stats import ServerReport
     from orbit_net._rpc.server.context import ServerContext
     from orbit_net._rpc.server.grpclib_events import ServerEvents
     from orbit_net._rpc.server.load import Load, OrcaLoadReport
@@ -84,6 +85,7 @@ class Responder(Hooked, Generic[Reply]):
     """The status and message with which the call was shed. If it ends with them, it gets a ``RetryInfo``."""
     _load: OrcaLoadReport | None = None
     _server_load: Load | None = None
+    _report: ServerReport | None = None
 
     @property
     def method(self) -> str:
@@ -461,6 +463,8 @@ class Responder(Hooked, Generic[Reply]):
                 text = "the handler of %s raised a cancellation that was not its own"
             if not is_loop_shutdown(error):  # at loop shutdown the handler may be cancelled before its connection
                 _log.error(text, self.method, exc_info=error)
+                if self._report is not None:
+                    self._report.handler_failed(error)
             await self._finish_with_status(Status.UNKNOWN, HIDDEN)
             return
         outcome = status_in(answer)

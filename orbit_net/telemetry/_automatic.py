@@ -1,0 +1,145 @@
+"""The tracing of ``opentelemetry-instrument`` and of a node's ``telemetry.traces``.
+
+Its spans are those of :class:`Traces`, adjusted to OpenTelemetry's conventions for gRPC. Backends compute error rates
+and group operations by those conventions, and the user of an instrumentor has not chosen gRFC A72.
+"""
+
+from __future__ import annotations
+
+import traceback
+from functools import lru_cache
+from typing import TYPE_CHECKING, ClassVar, Final, cast
+
+from opentelemetry.context import get_value
+from opentelemetry.propagate import get_global_textmap
+
+from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.log.escape import shortened
+from orbit_net._rpc.transport.address import TcpAddress, parse_target
+from orbit_net.errors import ConfigurationError
+from orbit_net.status import Status
+from orbit_net.telemetry.traces import TracedCall, Traces, explicit, rpc_attributes, span_name
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import TracerProvider
+
+    from orbit_net._base.observe.call_record import CallRecord
+    from orbit_net._rpc.server.call_stats import ServerReport
+
+_SERVER_ERRORS: Final = frozenset(
+    {
+        Status.UNKNOWN,
+        Status.DEADLINE_EXCEEDED,
+        Status.UNIMPLEMENTED,
+        Status.INTERNAL,
+        Status.UNAVAILABLE,
+        Status.DATA_LOSS,
+    }
+)
+"""The statuses that are errors of a server's span. The others are the client's mistakes, or its choice."""
+_OTHER: Final = "_OTHER"
+"""The name of any method that the server does not have. Clients choose those paths, so their number has no limit."""
+_LONGEST_AUTHORITY: Final = 260
+"""Bytes of the longest host name with a port."""
+
+
+@lru_cache(maxsize=256)
+def _server_attributes(target: str) -> dict[str, str | int]:
+    """Return ``server.address`` and ``server.port``, or nothing if the target is no single address."""
+    try:
+        address = parse_target(target)
+    except ConfigurationError:
+        return {}
+    if isinstance(address, TcpAddress):
+        has_port = target.endswith(f":{address.port}")
+        return {"server.address": address.host} | ({"server.port": address.port} if has_port else {})
+    return {"server.address": address.path}
+
+
+def _authority_of(call: CallRecord) -> str:
+    authority = cast("ServerReport", call).authority
+    return authority.decode("latin-1") if len(authority) <= _LONGEST_AUTHORITY else ""
+
+
+class _ConventionalCall(TracedCall):
+    __slots__ = ()
+
+    def handler_failed(self, error: BaseException) -> None:
+        # Not record_exception(): it has no limit on the length of the message, which may repeat a request.
+        summary = traceback.TracebackException.from_exception(error)
+        lines = [shortened(line) for line in summary.format(chain=False)]
+        kind = type(error)
+        name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+        attributes = {"exception.type": name, "exception.message": shortened(str(summary))}
+        self._span.add_event("exception", attributes | {"exception.stacktrace": "".join(lines)})
+
+    def _end_span(self, call: CallRecord) -> None:
+        if call.side == "server" and call.status is Status.OK and not call.registered:  # a router knows the method
+            self._span.update_name(f"Recv.{span_name(call)}")
+            self._span.set_attributes(rpc_attributes(call))
+        if call.side == "client" or call.status is Status.OK or call.status in _SERVER_ERRORS:
+            super()._end_span(call)
+        else:
+            self._span.end()
+
+
+class _ConventionalTraces(Traces):
+    """Traces native calls with OpenTelemetry's global propagator."""
+
+    _traced: ClassVar = _ConventionalCall
+
+    def _begin(self, call: CallRecord) -> None:
+        # The adapter's calls are left to grpcio's instrumentation. They include the OTLP exporter's own.
+        if call.is_grpcio or (call.side == "client" and get_value("suppress_instrumentation")):
+            return
+        self.fields.use(get_global_textmap())  # the program may set it after the instrumentor has started
+        super()._begin(call)
+
+    def _describe(self, call: CallRecord) -> tuple[str, dict[str, str | int]]:
+        if call.side == "client":
+            return span_name(call), rpc_attributes(call) | _server_attributes(call.target)
+        server = _server_attributes(_authority_of(call))
+        if call.registered:
+            return span_name(call), rpc_attributes(call) | server
+        return _OTHER, {"rpc.system": "grpc", "rpc.method": _OTHER, **server}
+
+
+class _Automatic:
+    """The tracing that instrumentors and nodes share, so that each call is traced once.
+
+    It runs while one of them is open, and no explicit :class:`Traces` is. It uses the tracer provider that was given
+    last, or else the global one.
+    """
+
+    def __init__(self) -> None:
+        self._lock = fork_safe_lock()
+        self._owners: dict[object, TracerProvider | None] = {}
+        self._traces: Traces | None = None
+        self._provider: TracerProvider | None = None
+        explicit.on_change = self._update
+
+    def start(self, owner: object, provider: TracerProvider | None = None) -> None:
+        """Trace on behalf of ``owner``."""
+        with self._lock:
+            self._owners[owner] = provider
+        self._update()
+
+    def stop(self, owner: object) -> None:
+        """Stop tracing on behalf of ``owner``. Calls in flight keep their spans."""
+        with self._lock:
+            self._owners.pop(owner, None)
+        self._update()
+
+    def _update(self) -> None:
+        with self._lock:
+            is_wanted = bool(self._owners) and not explicit.open
+            provider = next((one for one in reversed(self._owners.values()) if one is not None), None)
+            if self._traces is not None and not (is_wanted and provider is self._provider):
+                self._traces._unsubscribe()  # noqa: SLF001 - close() would end the spans in flight
+                self._traces = None
+            if is_wanted and self._traces is None:
+                self._traces, self._provider = _ConventionalTraces(provider), provider
+                self._traces._subscribe()  # noqa: SLF001 - open() would make it explicit
+
+
+automatic: Final = _Automatic()
