@@ -8,6 +8,7 @@ expired) or infinite (no deadline).
 from __future__ import annotations
 
 import math
+from dataclasses import fields
 from datetime import timedelta
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 
 Kind = TypeVar("Kind")
+Many = TypeVar("Many")
 
 Timeout: TypeAlias = float | timedelta | None
 """A timeout argument: seconds, a timedelta, or None for the default."""
@@ -203,6 +205,12 @@ def instance(name: str, value: Any, kind: type[Kind], *, optional: bool = True) 
         raise invalid_argument(name, value, f"{_a(kind.__name__)}{', or None' if optional else ''}", secret=secret)
 
 
+def configuration(name: str, value: Any, kind: type) -> None:
+    """Check that a value is None or has the fields of the dataclass ``kind``, as a subclass or a wrapper does."""
+    if value is kind or not all(hasattr(value, field.name) for field in fields(kind)):
+        instance(name, value, kind)
+
+
 def capable(name: str, value: Any, methods: Iterable[str]) -> None:
     """Check that a value is None, or an object with these methods."""
     lacking = [] if value is None else [method for method in methods if not callable(getattr(value, method, None))]
@@ -211,6 +219,13 @@ def capable(name: str, value: Any, methods: Iterable[str]) -> None:
         raise invalid_argument(
             name, value, f"an object with {' and '.join(f'{method}()' for method in methods)}, or None"
         )
+
+
+def several(value: Many) -> Many | tuple[str, ...]:
+    """Return an argument that lists strings. A single string counts as a list of one, and not of its letters."""
+    if isinstance(value, str):
+        return (value,) if value else ()
+    return value
 
 
 def _a(noun: str) -> str:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
+from inspect import isfunction
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Protocol, TypeVar
 
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.contracts import check_awaitable, completed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net.errors import ConfigurationError
@@ -95,6 +97,26 @@ def compose(
     return chain if interceptors else None
 
 
+def check_interceptors(interceptors: object, side: Literal["client", "server"]) -> None:
+    """Raise :class:`ConfigurationError` for a class, or for a bundled interceptor that works only on the other side.
+
+    Such an interceptor declares ``_side``. That does not bind its subclasses, which may work on both.
+    """
+    if not isinstance(interceptors, (list, tuple)):
+        return  # compose() reports that
+    for interceptor in interceptors:
+        if isinstance(interceptor, type):
+            # Calling a class with (call, next) works if that makes an awaitable.
+            if not hasattr(interceptor, "__await__") and not isfunction(interceptor.__new__):
+                name = interceptor.__name__
+                raise ConfigurationError(f"the interceptor {name} is a class; pass an instance: {name}(...)")
+        elif "_side" in vars(type(interceptor)) and interceptor._side not in (None, side):  # noqa: SLF001
+            owner = "Server" if side == "client" else "Channel or a ConnectionPool"
+            raise ConfigurationError(
+                f"this {type(interceptor).__name__} does not work on a {side}; pass it to a {owner} instead"
+            )
+
+
 @set_module("orbit_net.interceptor")
 class Hooks:
     """The ``on_send``, ``on_receive`` and ``on_end`` callbacks that interceptors have registered on one call."""
@@ -110,13 +132,23 @@ class Hooks:
     async def sent(self, message: Any) -> Any:
         """Pass an outgoing message through the interceptors' ``on_send`` callbacks, and return the result."""
         for hook in self.sending:
-            message = await hook(message)
+            pending = hook(message)
+            try:
+                message = await pending
+            except TypeError:
+                check_awaitable("an on_send hook", pending)
+                raise
         return message
 
     async def received(self, message: Any) -> Any:
         """Pass an incoming message through the interceptors' ``on_receive`` callbacks, and return the result."""
         for hook in reversed(self.receiving):
-            given, message = message, await hook(message)
+            given, pending = message, hook(message)
+            try:
+                message = await pending
+            except TypeError:
+                check_awaitable("an on_receive hook", pending)
+                raise
             if message is None and given is not None:  # the application would take it for the end of the stream
                 name = getattr(hook, "__qualname__", type(hook).__name__)
                 raise TypeError(f"the on_receive hook {name} returned None; it must return the message")
@@ -130,7 +162,7 @@ class Hooks:
         self._ended = True
         for hook in reversed(self.ending):
             try:
-                hook(status, text)
+                completed("an on_end hook", hook(status, text))
             except BaseException as error:  # noqa: BLE001 - user code
                 reraise_fatal(error)
                 _log.error("an on_end hook failed", exc_info=True)

@@ -54,7 +54,8 @@ def compile_protos(
     """
     patterns = (arrays,) if isinstance(arrays, str) else tuple(arrays)
     parameters = Parameters(module, messages=True, on_path=on_path, arrays=patterns)
-    inputs = find_inputs(files, proto_paths)
+    names = (files,) if isinstance(files, str) else files
+    inputs = find_inputs(names, proto_paths)
     parsed = read_files(inputs)
     try:
         return generate_files(parsed, inputs.names, parameters).files

@@ -12,7 +12,7 @@ from orbit_net._base.aio.lifecycle import Openable, opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import Timeout, timeout_of
+from orbit_net._base.validation import Timeout, several, timeout_of
 from orbit_net._cluster.actors.actor_server import ActorServer, LocalActors
 from orbit_net._cluster.actors.actor_stats import reported
 from orbit_net._cluster.actors.actor_type import Marks, is_typed, marks_of, name_of
@@ -30,6 +30,7 @@ from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.state.listing import KeyIterator, list_ids
+from orbit_net._cluster.state.store import check_store
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import (
@@ -137,6 +138,8 @@ class ActorNode(Openable):
         store: StateStore | None = None,
     ) -> None:
         self.node_id = node_id
+        if store is not None:
+            check_store(store)
         self.store = store
         self.directory = directory
         self.settings, tls = secured(settings or LinkSettings(), tls, security, node_id)
@@ -240,7 +243,7 @@ class ActorNode(Openable):
             if marks.reentrant:
                 self._invoker.reentrant.update((name, method) for method in marks.reentrant)
         reference = AddressableReference(name, key_of(key))
-        methods = marks.idempotent.union(idempotent) if idempotent else marks.idempotent
+        methods = marks.idempotent.union(several(idempotent)) if idempotent else marks.idempotent
         if typed is None:
             return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
         host = self._parts.durable()

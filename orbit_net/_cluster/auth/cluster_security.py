@@ -9,6 +9,7 @@ from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 from urllib.parse import quote
 
+from orbit_net._base.contracts import approves, plain
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.auth.cluster_secret import ClusterSecret
@@ -54,6 +55,9 @@ class ClusterSecurity:
     By default, a certificate identifies the node whose URI (:func:`~orbit_net.security.node_uri`) is among its subject
     alternative names or, if it has no such URI, whose key is one of its DNS names.
 
+    ``identify``, ``allow`` and ``authorize`` are plain functions: ``async def`` raises :class:`ConfigurationError`, and
+    an awaitable result denies access.
+
     Args:
         tls: TLS settings for both directions. Pass them to the server too, with ``client_verification`` set to
             ``"required"`` or ``"optional"``.
@@ -86,13 +90,15 @@ class ClusterSecurity:
         for name in ("identify", "allow", "authorize"):
             if getattr(self, name) is not None and not callable(getattr(self, name)):
                 raise invalid_argument(f"ClusterSecurity.{name}", getattr(self, name), "a function, or None")
+            plain(f"ClusterSecurity.{name}", getattr(self, name))
         object.__setattr__(self, "_networks", _networks(self.trusted))
         object.__setattr__(self, "service", MembershipService(self.secret))
 
     def proves(self, peer: Peer, node_id: NodeId) -> bool:
         """Return whether the peer is authenticated as ``node_id``."""
         if self.identify is not None:
-            return self.identify(peer) == node_id
+            identity = self.identify(peer)
+            return approves("ClusterSecurity.identify", identity) and identity == node_id
         if peer.identity is not None:
             return bool(peer.identity == node_id)
         certificate = peer.certificate

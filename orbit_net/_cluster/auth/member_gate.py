@@ -14,6 +14,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.contracts import approves, discard
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
 from orbit_net._cluster.auth.refusal_log import RefusalLog
@@ -92,8 +93,10 @@ class MemberGate:
             return True
         security = self._security
         if security is not None and security.allow is not None:
-            return security.allow(node_id)
-        return bool(self._knows and self._knows(node_id)) if known is None else known
+            return approves("ClusterSecurity.allow", security.allow(node_id))
+        if known is not None:
+            return known
+        return self._knows is not None and approves("knows", self._knows(node_id))
 
     def check(self, call: ServerStream[Any, Any], node_id: NodeId) -> None:
         """Raise :class:`GRPCError` with PERMISSION_DENIED unless the caller may act as ``node_id``."""
@@ -126,11 +129,20 @@ class MemberGate:
             _log.error("the ClusterSecurity.authorize hook failed on %s", shown(what), exc_info=True)
             reason = f"authorize failed with {type(error).__name__}"
         if reason is not None:
+            reason = _as_reason(reason)
             self._refusals.note(peer, reason)
         return reason
 
     def __repr__(self) -> str:
         return f"<MemberGate of {self._own}, {self.refused} refused>"
+
+
+def _as_reason(result: object) -> str:
+    """Return the text of a denial. Only None allows, so True denies too, which the text then explains."""
+    if isinstance(result, str):
+        return result
+    discard(result)
+    return f"authorize returned a {type(result).__name__}; it must return None to allow, or a reason (str) to deny"
 
 
 def is_member(gate: MemberGate, peer: Peer, node_id: NodeId) -> bool:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 import anyio
 
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.contracts import Method, approves, check_awaitable, implements
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.directory.incarnation import ActorClaim
@@ -25,6 +26,12 @@ if TYPE_CHECKING:
 Answer = TypeVar("Answer")
 
 _CLAIM: Final = cast("type[ActorClaim | None]", ActorClaim | None)
+
+_RESOLVER: Final = (
+    Method("resolve_node", ("node_id",), is_plain=False, is_required=False),
+    Method("resolve_addressable", ("reference",), is_plain=False, is_required=False),
+)
+"""A program that names the node of each message needs only the first."""
 
 _log: Final = logging.getLogger("orbit_net.directory")
 
@@ -71,7 +78,7 @@ class Lookup:
     def knows(self, node_id: NodeId) -> bool:
         """Return whether a node is a member. True if the directory has no such method."""
         try:
-            return bool(getattr(self._directory, "knows", _always)(node_id))
+            return approves("knows", getattr(self._directory, "knows", _always)(node_id))
         except BaseException as error:  # noqa: BLE001 - likewise
             self._log_failure(error, node_id)
             return False
@@ -157,7 +164,13 @@ class Lookup:
 
     async def _ask(self, question: Callable[[Any], Awaitable[Any]], about: object, kind: type[Answer]) -> Answer:
         try:
-            return _checked(await question(about), kind)
+            pending = question(about)
+            try:
+                answer = await pending
+            except TypeError:
+                check_awaitable(getattr(question, "__qualname__", "each lookup of a directory"), pending)
+                raise
+            return _checked(answer, kind)
         except OrbitError:
             raise
         except BaseException as error:
@@ -171,6 +184,11 @@ class Lookup:
 
     def __repr__(self) -> str:
         return f"<Lookup in {self._directory!r}>"
+
+
+def check_resolver(name: str, resolver: object) -> None:
+    """Raise :class:`ConfigurationError` if an argument cannot work as a resolver or a directory."""
+    implements(name, resolver, "a NodeResolver, such as StaticNodeResolver(nodes)", _RESOLVER)
 
 
 def _always(_: object) -> bool:

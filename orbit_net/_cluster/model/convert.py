@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.model.info import NodeCapabilities, NodeInfo, NodeStatus
 from orbit_net._cluster.model.key import MAX_KEY, Int32Key, Int64Key, NoKey, StringKey
 from orbit_net._cluster.model.lease import AddressableLease, NodeLease
@@ -123,6 +124,7 @@ class KeyConverter:
                 return KeyProto(int64_key=key.key)
             case NoKey():
                 return KeyProto(no_key=NoKeyProto())
+        raise invalid_argument("key", key, "a StringKey, Int32Key, Int64Key or NoKey")
 
     @staticmethod
     def from_proto(message: KeyProto) -> Key:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
+from orbit_net._base.validation import several
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ class NodeCapabilities:
     tags: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "addressable_types", tuple(dict.fromkeys(self.addressable_types)))
+        object.__setattr__(self, "addressable_types", tuple(dict.fromkeys(several(self.addressable_types))))
         object.__setattr__(self, "tags", ReadOnlyDict(self.tags))
         if "" in self.addressable_types:
             raise ConfigurationError("NodeCapabilities.addressable_types holds an empty name")

@@ -34,7 +34,11 @@ class NodeId(Hashed):
     def __post_init__(self) -> None:
         if not self.key:
             raise ConfigurationError("a node id needs a key that is not empty")
-        if not _BRACKETS.isdisjoint(self.key) or not _BRACKETS.isdisjoint(self.namespace):
+        try:
+            is_bare = _BRACKETS.isdisjoint(self.key) and _BRACKETS.isdisjoint(self.namespace)
+        except TypeError:
+            raise ConfigurationError(f"{self!r} is invalid: its key and its namespace must be a str each") from None
+        if not is_bare:
             raise ConfigurationError(f"the node id {self.namespace}:{self.key} must not contain parentheses")
         if ":" in self.namespace:
             raise ConfigurationError(f"the namespace {quoted(self.namespace, 200)} must not contain a colon")

@@ -26,7 +26,9 @@ class AddressableReference(Hashed):
         if not self.addressable_type:
             raise ConfigurationError("an actor reference needs a type that is not empty")
         if not isinstance(self.key, (StringKey, Int32Key, Int64Key, NoKey)):
-            raise ConfigurationError(f"the key of {self.addressable_type} is {self.key!r}; it must be a Key")
+            raise ConfigurationError(
+                f"the key of {self.addressable_type} is {self.key!r}; it must be a Key, such as StringKey(text)"
+            )
 
     def __hash__(self) -> int:
         try:

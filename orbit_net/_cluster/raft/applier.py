@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections import deque
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.contracts import completed, is_written, not_run
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import shown
 from orbit_net._cluster.raft.commands import decode_command
 from orbit_net._cluster.raft.core.messages import Entry, Snapshot
@@ -52,6 +56,7 @@ class Applier:
         self._stepwise = _stepwise(machine)
         self._applying: Generator[int, None, Any] | None = None
         self._budget = 0
+        self._not_applied_log = LogRateLimiter(OUTAGE)
 
     def take(self, ready: Ready, leader: str | None) -> None:
         """Queue the snapshot, committed entries and confirmed reads of a ``Ready``."""
@@ -128,7 +133,10 @@ class Applier:
             self.grown += len(entry.command)
             command = decode_command(entry.command)
             if self._stepwise is None:
-                return self._machine.apply(entry.index, command)
+                result = self._machine.apply(entry.index, command)
+                if type(result) is CoroutineType:
+                    raise self._not_applied(entry, result)
+                return result
             steps = self._stepwise(entry.index, command)
         try:
             while self._budget > 0:
@@ -137,6 +145,15 @@ class Applier:
             return end.value
         self._applying = steps
         return None
+
+    def _not_applied(self, entry: Entry, coroutine: object) -> RaftError:
+        """Log that ``apply`` has returned a coroutine, and return the error for the proposer.
+
+        The node goes on, as after an exception of ``apply``. If it stopped, this entry would stop it at each restart.
+        """
+        error = RaftError(f"Raft entry {entry.index} was not applied: {not_run('apply()', coroutine)}")
+        _log.log(self._not_applied_log.level(time.monotonic(), logging.ERROR), "%s", error)
+        return error
 
 
 def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, None, Any]] | None:
@@ -154,4 +171,7 @@ def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Iterator[None]
     if is_incremental(machine):
         yield from machine.restore_pieces(iter(data))
     else:
-        cast("StateMachine", machine).restore(b"".join(data))
+        restore: Callable[[bytes], object] = cast("StateMachine", machine).restore
+        if not is_written(restore):
+            raise TypeError(f"{type(machine).__name__} lacks restore(data), so it cannot load its snapshot")
+        completed("restore()", restore(b"".join(data)))

@@ -85,7 +85,7 @@ def encode_command(command: RaftCommand) -> bytes:
         case NodeLeave(node_id):
             value = {"NodeLeave": _node(node_id)}
         case _:
-            raise EncodeError(f"{command!r} is not a RaftCommand")
+            raise EncodeError(f"{command!r} is not a RaftCommand; propose UserCommand(value) with a JSON value")
     try:
         return write_json(value).encode()
     except (TypeError, ValueError) as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 import anyio
 from anyio import to_thread
@@ -14,9 +14,10 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.contracts import Method, implements
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance
+from orbit_net._base.validation import configuration, instance, invalid_argument
 from orbit_net._cluster.feature_settings import RaftConfig
 from orbit_net._cluster.raft.applier import restoring
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
@@ -27,12 +28,12 @@ from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.notifications import EventNotifier, StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
-from orbit_net._cluster.raft.routing import MessageRouter, ReplyRouter
+from orbit_net._cluster.raft.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
-from orbit_net._cluster.raft.state_machine import NoStateMachine
+from orbit_net._cluster.raft.state_machine import NoStateMachine, check_state_machine
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
-from orbit_net._cluster.raft.storage_adapter import adapted
+from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
 from orbit_net._cluster.raft.waiters import Applied, Conditions
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
@@ -67,13 +68,27 @@ def recover(
     if stored.empty and first.voters:
         # Store the initial membership in an empty snapshot, so that a later change of the argument has no effect.
         snapshot = Snapshot(membership=first)
-        storage.persist(hard_state, snapshot, ())
+        persist(storage, hard_state, snapshot, ())
     if snapshot.index:
         for _ in restoring(machine, snapshot.data):
             pass
     return RaftCore(
         node, RaftLog(snapshot, stored.entries, log_id=stored.log_id), hard_state, config=config, random=random
     )
+
+
+def _check_members(node_id: NodeId, cluster_nodes: Any) -> None:
+    if isinstance(cluster_nodes, NodeId) or (isinstance(cluster_nodes, str) and len(cluster_nodes) > 1):
+        raise invalid_argument("cluster_nodes", cluster_nodes, "a list of NodeId")
+    if cluster_nodes and node_id not in cluster_nodes:
+        remedy = "to join an existing cluster, leave it empty"
+        if any(isinstance(node, str) for node in cluster_nodes):
+            remedy = "list each member as a NodeId, not as a str"
+        raise ConfigurationError(f"{node_id} is not in cluster_nodes; {remedy}")
+
+
+_TRANSPORT: Final = (Method("send", ("message",), is_required=False),)
+"""A cluster of one node sends nothing."""
 
 
 @set_module("orbit_net.raft")
@@ -95,7 +110,8 @@ class RaftConsensus(Openable):
         security: Mutual authentication of the nodes. The transport and the server use it too.
 
     Raises:
-        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``.
+        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``, or the state machine or the storage
+            cannot work, for example because ``apply`` or ``persist`` is ``async def``.
 
     Example::
 
@@ -103,6 +119,8 @@ class RaftConsensus(Openable):
             await consensus.start(GrpcRaftTransport(node_id, addresses))
             await start_raft_server(consensus, "0.0.0.0:50051")
     """
+
+    _served_as = "RaftService(consensus)"
 
     # Deprecated names.
     answers = RenamedMember("replies")
@@ -119,8 +137,12 @@ class RaftConsensus(Openable):
         random: Random | None = None,
         security: ClusterSecurity | None = None,
     ) -> None:
-        if cluster_nodes and node_id not in cluster_nodes:
-            raise ConfigurationError(f"{node_id} is not in cluster_nodes; to join an existing cluster, leave it empty")
+        _check_members(node_id, cluster_nodes)
+        configuration("config", config, RaftConfig)
+        if state_machine is not None:
+            check_state_machine(state_machine)
+        if storage is not None:
+            check_storage(storage)
         self.node_id = node_id
         self.config = config or RaftConfig()
         self.replies = ReplyRouter()
@@ -179,6 +201,7 @@ class RaftConsensus(Openable):
                 f"{type(transport).__name__} is not a RaftTransport: it lacks {' and '.join(missing)}. Raft sends its "
                 "messages through these methods; subclass GrpcRaftTransport to inherit them"
             )
+        implements("transport", transport, "a RaftTransport", _TRANSPORT)
         load = partial(recover, config=self.config.in_ticks(), random=self._random)
         storage = adapted(self.storage)
         core = await to_thread.run_sync(load, str(self.node_id), self._first, storage, self._state_machine)
@@ -307,10 +330,26 @@ class RaftConsensus(Openable):
         Raises :class:`OutcomeUnknown` after ``timeout`` seconds, and :class:`RaftError` when this node has stopped.
         """
         self._running()
-        await self._until(lambda: self.get_leader() is not None, timeout)
+        try:
+            await self._until(lambda: self.get_leader() is not None, timeout)
+        except OutcomeUnknown as error:
+            raise OutcomeUnknown(f"{error} to elect a leader: {self._election_remedy()}") from error.__cause__
         leader = self.get_leader()
         assert leader is not None
         return leader
+
+    def _election_remedy(self) -> str:
+        """Return what to check when no leader is known."""
+        assert self._router is not None
+        voters = self._started().core.log.membership.voters
+        if not voters:
+            return f"{self.node_id} knows no members; list them in cluster_nodes, or call add_node() on the leader"
+        if missing := self._router.without_address(voters):
+            return f"the transport has no address for {', '.join(missing)}; {ADDRESS_REMEDY}"
+        return (
+            f"check that a majority of {', '.join(sorted(voters))} has started, and that each serves its RaftService "
+            "at the address that the others have for it"
+        )
 
     async def transfer_leadership(self, target: NodeId, *, timeout: Timeout = None) -> None:
         """Transfer leadership to ``target`` and wait until this node has stepped down (thesis §3.10).

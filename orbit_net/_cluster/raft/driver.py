@@ -18,6 +18,7 @@ from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core.messages import Role
 from orbit_net._cluster.raft.storage.encoding import readable
+from orbit_net._cluster.raft.storage_adapter import persist
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import (
@@ -375,7 +376,7 @@ class Driver:
             self._reporting().logged(ready.entries)
 
         def write() -> None:
-            self._storage.persist(ready.hard_state, ready.snapshot, ready.entries)
+            persist(self._storage, ready.hard_state, ready.snapshot, ready.entries)
 
         def written() -> None:
             if observed.raft is not None:

@@ -15,12 +15,14 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import Timeout, duration, instance
+from orbit_net._base.validation import Timeout, duration, instance, invalid_argument
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
+from orbit_net._cluster.raft.routing import ADDRESS_REMEDY
 from orbit_net._cluster.silence import PeerKind, noticing_silence
-from orbit_net._rpc.client.channel_factory import ChannelFactory
+from orbit_net._rpc.client.channel_factory import SIZE_SETTING, ChannelFactory
 from orbit_net.client import TransportConfig
 from orbit_net.errors import ConfigurationError, NodeNotFound, OrbitError
 from orbit_net.net import parse_address
@@ -48,6 +50,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _log: Final = logging.getLogger("orbit_net.raft")
+
+_MAX_WITHOUT_ADDRESS: Final = 256
+"""The nodes without an address whose warnings are tracked: far more than a Raft cluster has members."""
 
 
 class Done:
@@ -96,6 +101,8 @@ class GrpcRaftTransport(Openable):
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
     ) -> None:
         instance("config", config, TransportConfig)
+        if not hasattr(node_addresses, "items"):
+            raise invalid_argument("node_addresses", node_addresses, "a dict of NodeId to address", secret=True)
         self.node_id = node_id
         given = (5.0, 10.0) if config is None else (config.connect_timeout, config.request_timeout)
         connect_timeout = given[0] if connect_timeout is None else connect_timeout
@@ -113,6 +120,7 @@ class GrpcRaftTransport(Openable):
         self._addresses: dict[str, str] = {}
         self._peers: dict[str, RaftPeer] = {}
         self._heartbeat_log = LogRateLimiter(OUTAGE)
+        self._no_address_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_WITHOUT_ADDRESS)
         self._tasks: TaskGroup | None = None
         self._receiver: Receiver | None = None
         self._recognition: PeerAuthenticator | None = None
@@ -125,7 +133,9 @@ class GrpcRaftTransport(Openable):
         if security is not None:
             settings = security.introduced(self.node_id, settings)
         self._security = security
-        self._new_factory = partial(ChannelFactory, settings=settings, tls=tls, interceptors=self._interceptors)
+        self._new_factory = partial(
+            ChannelFactory, size_setting=SIZE_SETTING, settings=settings, tls=tls, interceptors=self._interceptors
+        )
         self._channels = self._new_factory()
 
     async def open(self) -> Self:
@@ -201,7 +211,10 @@ class GrpcRaftTransport(Openable):
 
     def _connect(self, name: str) -> RaftPeer | None:
         address = self._addresses.get(name)
-        if address is None or self._receiver is None or self._tasks is None:
+        if self._receiver is None or self._tasks is None:
+            return None
+        if address is None:
+            self._log_no_address(name)
             return None
         peer = self._peers[name] = RaftPeer(
             str(self.node_id),
@@ -216,6 +229,18 @@ class GrpcRaftTransport(Openable):
         )
         start_shared(self._tasks, peer.run)
         return peer
+
+    def _log_no_address(self, name: str) -> None:
+        """Warn that messages are dropped. As for a peer that is down, not at first: its address may be on its way."""
+        limiter = self._no_address_logs.get(name)
+        if limiter is None:
+            limiter = self._no_address_logs[name] = LogRateLimiter.for_connections()
+        if limiter.count(anyio.current_time()):
+            known = ", ".join(map(repr, sorted(self._addresses))) or "no node"
+            text = "%s has no address for the Raft member %r and drops its messages; it has addresses for %s: %s"
+            _log.warning(
+                text, self.node_id, name, known, ADDRESS_REMEDY, extra={"node": str(self.node_id), "peer": name}
+            )
 
     def check_address(self, address: str) -> None:
         """Raise :class:`ConfigurationError` for a malformed address, or a plaintext one when ``tls`` is set."""

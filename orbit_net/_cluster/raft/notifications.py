@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from collections.abc import Iterable
 from operator import is_
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,12 +12,14 @@ import anyio
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.contracts import Method, check_awaitable, implements
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
+from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.raft.core.messages import Role
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable
+    from collections.abc import Callable, Coroutine
 
     from orbit_net._base.observe.topics import Audience
     from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
@@ -154,11 +157,27 @@ class EligibilityLog:
 _LIMIT: Final = 256
 
 
+_HANDLER: Final = (
+    Method("on_leader_elected", ("leader", "term"), is_plain=False, is_required=False),
+    Method("on_leader_lost", ("leader", "term"), is_plain=False, is_required=False),
+    Method("on_term_changed", ("term",), is_plain=False, is_required=False),
+)
+
+
+async def _notified(pending: Coroutine[Any, Any, None]) -> None:
+    check_awaitable("each method of a RaftEventHandler", pending)
+    await pending
+
+
 class EventNotifier:
     """Delivers leader and term changes to :class:`RaftEventHandler` objects, from its own task."""
 
     def __init__(self, handlers: Iterable[RaftEventHandler]) -> None:
-        self._handlers = tuple(handlers)
+        if not isinstance(handlers, Iterable):
+            raise invalid_argument("handlers", handlers, "a list of RaftEventHandler objects")
+        self._handlers: tuple[RaftEventHandler, ...] = ()
+        for handler in handlers:
+            self.add(handler)
         self._term = 0
         self._leader: NodeId | None = None
         # If a handler hangs, the oldest events are dropped, so it costs neither memory nor driver time.
@@ -167,6 +186,7 @@ class EventNotifier:
 
     def add(self, handler: RaftEventHandler) -> None:
         """Add a handler. It receives events from now on."""
+        implements("handler", handler, "a RaftEventHandler", _HANDLER)
         self._handlers = (*self._handlers, handler)
 
     def remove(self, handler: RaftEventHandler) -> None:
@@ -195,7 +215,7 @@ class EventNotifier:
                 call = self._queue.popleft()
                 for handler in self._handlers:
                     try:
-                        await call(handler)
+                        await _notified(call(handler))
                     except BaseException as error:  # noqa: BLE001 - a handler may raise anything
                         reraise_fatal(error)
                         _log.error("Raft event handler %r failed", handler, exc_info=True)

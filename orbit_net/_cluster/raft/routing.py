@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.raft")
 
 
+ADDRESS_REMEDY: Final = "key node_addresses by the members' NodeIds, or call update_node_address()"
+
 _LOCAL_CONTEXT: Final = 1 << 62
 """Contexts above this identify waiting unary calls. Heartbeat round numbers never get this high."""
 _TIMEOUT: Final = 5.0
@@ -162,6 +164,12 @@ class MessageRouter:
         """Return whether the transport has an address for a node. False if it cannot be queried."""
         reaches = getattr(self._transport, "reaches", None)
         return reaches is not None and bool(reaches(NodeId.parse(name)))
+
+    def without_address(self, names: Iterable[str]) -> list[str]:
+        """Return the other nodes for which the transport has no address; none if it cannot be queried."""
+        if not hasattr(self._transport, "reaches"):
+            return []
+        return sorted(name for name in names if name != self._name and not self.reaches(name))
 
     def _call(self, method: Callable[..., object], *args: object) -> None:
         try:

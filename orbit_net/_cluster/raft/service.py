@@ -12,6 +12,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.raft.convert import (
     append_from_proto,
     append_response_to_proto,
@@ -72,6 +73,7 @@ class RaftService(RaftConsensusBase):
     """
 
     def __init__(self, consensus: RaftConsensus) -> None:
+        _check_consensus(consensus)
         self._consensus = consensus
         self._recognition = consensus.recognition
         self._node = str(consensus.node_id)
@@ -186,6 +188,11 @@ def _is_current(consensus: RaftConsensus, term: int) -> bool:
     return consensus.get_current_term() <= term
 
 
+def _check_consensus(consensus: object) -> None:
+    if not hasattr(consensus, "recognition"):
+        raise invalid_argument("consensus", consensus, "a RaftConsensus", secret=True)
+
+
 async def start_raft_server(
     consensus: RaftConsensus,
     address: str,
@@ -214,6 +221,7 @@ async def start_raft_server(
     Raises:
         ConfigurationError: Both ``config`` and ``settings`` are given.
     """
+    _check_consensus(consensus)
     if config is not None:
         if settings is not None:
             raise ConfigurationError(

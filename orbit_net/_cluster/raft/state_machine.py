@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeGuard, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeGuard, runtime_checkable
 
+from orbit_net._base.contracts import Method, implements
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
@@ -17,7 +18,8 @@ if TYPE_CHECKING:
 class StateMachine(Protocol):
     """The replicated state. Every node applies the same commands in the same order.
 
-    The methods run on the event loop, so they must not block. They must be deterministic.
+    The methods are plain ``def``, not ``async def``. They run on the event loop, so they must not block. They must be
+    deterministic.
     """
 
     def apply(self, index: int, command: RaftCommand) -> Any:
@@ -63,6 +65,20 @@ class IncrementalStateMachine(Protocol):
 
 
 AnyStateMachine: TypeAlias = StateMachine | IncrementalStateMachine
+
+
+_METHODS: Final = (
+    Method("apply", ("index", "command")),
+    # A log that stays short needs no snapshot.
+    Method("snapshot", is_required=False),
+    Method("restore", ("data",), is_required=False),
+)
+
+
+def check_state_machine(machine: object) -> None:
+    """Raise :class:`ConfigurationError` if ``machine`` could not apply commands."""
+    methods = _METHODS[:1] if is_incremental(machine) else _METHODS
+    implements("state_machine", machine, "a StateMachine, such as KeyValueStore()", methods)
 
 
 def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
+from orbit_net._base.contracts import Method, implements
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -88,6 +89,15 @@ class Fenced(CommitFailed):
 
 class CommitUnknown(StorageError):
     """The commit may have been applied, or may still be applied later, as a whole and subject to its conditions."""
+
+
+def check_store(store: object) -> None:
+    """Raise :class:`ConfigurationError` unless an argument can work as a :class:`StateStore`."""
+    methods = (
+        Method("load", ("actor",), is_plain=False, is_required=False),
+        Method("commit", ("writes",), is_plain=False, is_required=False),
+    )
+    implements("store", store, "a StateStore object", methods)
 
 
 class StateStore(Protocol):

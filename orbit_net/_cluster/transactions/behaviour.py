@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
+from orbit_net._base.contracts import Method, implements, is_written
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.transaction_id import as_text
 
@@ -13,6 +14,13 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.core.messages import TransactionOperation, TransactionState, TransactionVote
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
+
+_PARTICIPANT: Final = (
+    Method("prepare", ("transaction_id", "operations", "timeout"), is_plain=False, is_required=False),
+    Method("commit", ("transaction_id",), is_plain=False, is_required=False),
+    Method("abort", ("transaction_id", "reason"), is_plain=False, is_required=False),
+    Method("get_transaction_state", ("transaction_id",), is_plain=False, is_required=False),
+)
 
 
 @set_module("orbit_net.transactions")
@@ -75,6 +83,8 @@ class ParticipantRegistry:
 
     def add(self, reference: AddressableReference, participant: TransactionParticipant) -> None:
         """Register ``participant`` to receive the transaction messages for the actor ``reference``."""
+        expected = "a TransactionParticipant. For a Behaviour, use TransactionNode.register()"
+        implements("participant", participant, expected, _PARTICIPANT)
         self._participants[as_text(reference)] = participant
 
     def remove(self, reference: AddressableReference) -> None:
@@ -126,5 +136,17 @@ class Behaviour(Protocol):
     def apply(self, state: Any, operation: TransactionOperation) -> Any:
         """Return the state after an operation, or raise :class:`TransactionRefused` to vote no.
 
-        Any other exception, or a state that is not JSON, is logged and also counts as a no vote.
+        Any other exception, or a state that is not JSON, is logged and also counts as a no vote. So does returning
+        None after changing ``state`` in place. To delete the state, return None and leave ``state`` as it is.
         """
+
+
+def check_behaviour(behaviour: object) -> None:
+    """Raise :class:`ConfigurationError` if ``behaviour`` could not take part in a transaction."""
+    methods = (
+        # An actor that is only read needs no apply(), and one with a stored state no initial().
+        Method("apply", ("state", "operation"), is_required=is_written(getattr(behaviour, "apply", None))),
+        Method("initial", ("actor",), is_required=False),
+    )
+    expected = "a Behaviour. For a TransactionParticipant, use a ParticipantRegistry"
+    implements("behaviour", behaviour, expected, methods)

@@ -21,7 +21,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
-from orbit_net._base.validation import Timeout, duration
+from orbit_net._base.validation import Timeout, configuration, duration
 from orbit_net._cluster.feature_settings import TransactionConfig
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net._cluster.transactions.core.messages import (
@@ -38,6 +38,7 @@ from orbit_net._cluster.transactions.core.messages import (
 from orbit_net._cluster.transactions.core.read import reading
 from orbit_net._cluster.transactions.core.records import stored_decisions
 from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._cluster.transactions.journal import check_log
 from orbit_net._cluster.transactions.log import MemoryLog
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
 from orbit_net._cluster.transactions.transaction_id import TransactionId
@@ -356,6 +357,9 @@ class TransactionCoordinator(Openable):
         random: Random | None = None,
     ) -> None:
         self.node_id = node_id
+        configuration("config", config, TransactionConfig)
+        if log is not None:
+            check_log(log, "a DecisionLog, such as DiskLog(folder)")
         self.config = config or TransactionConfig()
         self._core = CoordinatorCore(node_id, self.config)
         self._sender = sender

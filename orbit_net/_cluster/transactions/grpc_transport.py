@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Self, TypeVar
 
@@ -14,8 +15,8 @@ from orbit_net._base.aio.lifecycle import Openable, opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import Timeout, timeout_of
-from orbit_net._cluster.directory.lookup import Lookup
+from orbit_net._base.validation import Timeout, invalid_argument, timeout_of
+from orbit_net._cluster.directory.lookup import Lookup, check_resolver
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.batch_client import ExchangePool
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
@@ -41,7 +42,7 @@ from orbit_net.security import tls_of
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._cluster.transactions.batch_client import PostedBroadcast
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
@@ -112,6 +113,8 @@ class GrpcTransactionMessageSender(Openable):
                 raise ConfigurationError(
                     f"GrpcTransactionMessageSender takes {name} or a pool, not both: configure the pool instead"
                 )
+        if resolver is not None:  # a node that only receives resolves nothing
+            check_resolver("resolver", resolver)
         self.node_id = node_id
         self.resolver = resolver
         self._lookup = Lookup(resolver)
@@ -183,9 +186,12 @@ class GrpcTransactionMessageSender(Openable):
             ConnectError: The node is unreachable.
             TransactionRefused: The actor rejected the message.
         """
+        if not hasattr(target, "addressable_type"):
+            raise invalid_argument("target", target, "an AddressableReference")
+        policy = self._retry_policy(message)
         # Coordinators are addressed by node; they are not in the actor directory.
         where = await self._lookup.resolve_addressable(target) if node is None else node
-        stub = await self._stub(where, self._retries[type(message)])
+        stub = await self._stub(where, policy)
         request = TransactionMessageRequest(
             sender_node_id=str(self.node_id),
             target_actor_type=target.addressable_type,
@@ -210,6 +216,13 @@ class GrpcTransactionMessageSender(Openable):
             raise delivery.error
         return delivery.reply
 
+    def _retry_policy(self, message: TransactionMessage) -> RetryPolicy | None:
+        try:
+            return self._retries[type(message)]
+        except KeyError:
+            allowed = "a message of orbit_net.transactions, such as Prepare or Commit, and not a protobuf message"
+            raise invalid_argument("message", message, allowed, secret=True) from None
+
     async def broadcast_message(
         self,
         targets: Iterable[AddressableReference],
@@ -230,11 +243,16 @@ class GrpcTransactionMessageSender(Openable):
             node: The node of all the actors, if known.
             timeout: Limit over all attempts, in seconds or as a timedelta.
         """
-        wanted = tuple(dict.fromkeys(targets))
+        try:
+            wanted = tuple(dict.fromkeys(targets))
+        except TypeError:
+            if isinstance(targets, Iterable):
+                raise
+            raise invalid_argument("targets", targets, "a list of AddressableReference") from None
         found: dict[AddressableReference, Delivery] = {}
         by_node = {node: list(wanted)} if node is not None else await self._grouped(wanted, found)
         requests = [
-            (where, group[first : first + MOST_TARGETS], message, timeout, found, self._retries[type(message)])
+            (where, group[first : first + MOST_TARGETS], message, timeout, found, self._retry_policy(message))
             for where, group in by_node.items()
             for first in range(0, len(group), MOST_TARGETS)
         ]

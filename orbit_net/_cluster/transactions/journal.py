@@ -13,6 +13,7 @@ from anyio import to_thread
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
+from orbit_net._base.contracts import Method, completed, implements
 from orbit_net._base.validation import shown
 from orbit_net.errors import StorageError
 
@@ -50,6 +51,19 @@ class Log(Protocol):
 
     def close(self) -> None:
         """Release the log's resources."""
+
+
+_METHODS: Final = (
+    Method("load"),
+    Method("write", ("records",)),
+    Method("checkpoint", is_required=False),
+    Method("close", is_required=False),
+)
+
+
+def check_log(log: object, expected: str) -> None:
+    """Raise :class:`ConfigurationError` if ``log`` could not store records."""
+    implements("log", log, expected, _METHODS)
 
 
 class Journal(Generic[Record]):
@@ -96,7 +110,7 @@ class Journal(Generic[Record]):
         elif self._log.blocking:
             self._queue.append((records, follow))
             self._work.set()
-        elif self._written(partial(self._log.write, records)):
+        elif self._written(partial(self._write, records)):
             follow()
 
     async def written(self, step: Step[Record]) -> None:
@@ -117,6 +131,10 @@ class Journal(Generic[Record]):
         finally:
             del self._waiting[done]
         self._check()
+
+    def _write(self, records: Sequence[Record]) -> None:
+        write: Callable[..., object] = self._log.write
+        completed("write()", write(records))
 
     def _check(self) -> None:
         if self.failure is not None:
@@ -144,7 +162,7 @@ class Journal(Generic[Record]):
             self._busy = True
             raised = None
             if records:
-                raised = await to_thread.run_sync(raised_by, partial(self._log.write, records))
+                raised = await to_thread.run_sync(raised_by, partial(self._write, records))
             if raised is not None:
                 self._fail(raised)
                 return
@@ -187,7 +205,7 @@ class Journal(Generic[Record]):
             try:
                 # No caller waits for these, but writing them saves queries after a restart.
                 if left and self.failure is None:
-                    self._log.write(left)
+                    self._write(left)
             except Exception as error:  # noqa: BLE001 - losing them is safe
                 _log.warning("failed to flush the transaction log on close: %s", error)
             finally:

@@ -64,6 +64,8 @@ class TransactionNode(Openable):
             await server.serve("0.0.0.0:50051")
     """
 
+    _served_as = "node.service"
+
     def __init__(
         self,
         node_id: NodeId,

@@ -14,7 +14,9 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import configuration, instance
 from orbit_net._cluster.feature_settings import ParticipantConfig
+from orbit_net._cluster.transactions.behaviour import check_behaviour
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -28,6 +30,7 @@ from orbit_net._cluster.transactions.core.messages import (
 )
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._cluster.transactions.journal import check_log
 from orbit_net._cluster.transactions.log import MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import coordinator_of
@@ -203,6 +206,9 @@ class DurableParticipants(Openable):
         config: ParticipantConfig | None = None,
     ) -> None:
         self.node_id = node_id
+        configuration("config", config, ParticipantConfig)
+        if log is not None:
+            check_log(log, "a VoteLog, such as DiskVoteLog(folder)")
         self.config = config or ParticipantConfig()
         self._behaviours: dict[str, Behaviour] = {}
         self._core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed)
@@ -223,8 +229,10 @@ class DurableParticipants(Openable):
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
         """Register the transaction logic (:class:`Behaviour`) of an actor type.
 
-        Raises :class:`ConfigurationError` if the type is already registered.
+        Raises :class:`ConfigurationError` if the type is already registered, or if ``apply`` is ``async def``.
         """
+        instance("actor_type", actor_type, str, optional=False)
+        check_behaviour(behaviour)
         # A second behaviour would read states that the first has written.
         if actor_type in self._behaviours:
             raise ConfigurationError(f"the actor type {actor_type!r} is already registered")

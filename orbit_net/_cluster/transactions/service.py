@@ -13,6 +13,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net import __version__
 from orbit_net._base.aio.gather import for_all
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.contracts import Method, check_awaitable, implements
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.convert import required
@@ -86,6 +87,10 @@ _TIMEOUT: Final = 5.0
 _CONCURRENT_TARGETS: Final = 64
 """Maximum targets of one broadcast that are served concurrently. The peer controls their total number."""
 
+_PARTICIPANTS = (
+    Method("find", ("reference",), is_required=False),
+    Method("knowing", ("transaction_id",), is_plain=False, is_required=False),
+)
 _EXPOSED: Final = "they may read the states of actors, and change them in transactions"
 """The warning that a server logs if unauthenticated peers can reach this service."""
 
@@ -124,6 +129,8 @@ class TransactionService(TransactionServiceBase):
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.node_id = node_id
+        if participants is not None:
+            implements("participants", participants, "a ParticipantRegistry or DurableParticipants", _PARTICIPANTS)
         self.participants: Participants = ParticipantRegistry() if participants is None else participants
         self.coordinator = coordinator
         self.exposed = None if security is not None else _EXPOSED
@@ -297,7 +304,12 @@ class TransactionService(TransactionServiceBase):
                 return StatusResponse(identity, _checked_type(state, TransactionState))
             case Prepare():
                 participant = self._participant(target)
-                vote = await participant.prepare(identity, message.operations, message.timeout)
+                pending = participant.prepare(identity, message.operations, message.timeout)
+                try:
+                    vote = await pending
+                except TypeError:
+                    check_awaitable("prepare()", pending)
+                    raise
                 return Vote(identity, target, _checked_type(vote, TransactionVote))
             case Commit():
                 return await _acknowledged(identity, target, self._participant(target).commit(identity))
@@ -383,6 +395,9 @@ async def _acknowledged(identity: TransactionId, target: AddressableReference, o
     """Execute a decision. Only a permanent rejection becomes a negative acknowledgement."""
     try:
         await order
+    except TypeError:
+        check_awaitable("a participant's commit() and abort()", order)
+        raise
     # Other exceptions propagate without an acknowledgement, so the coordinator resends the decision.
     except TransactionRefused as error:
         return Acknowledge(identity, as_text(target), success=False, error=str(error))

@@ -37,6 +37,7 @@ class CallContext:
         spawn: Runs a task in the channel's task group.
         secure: Whether the channel uses TLS.
         target: The target reported to observers; None if the calls are not observed.
+        size_setting: The user's name for both message size limits, if ``settings`` was derived from other settings.
     """
 
     transport: ClientTransport
@@ -50,6 +51,7 @@ class CallContext:
     spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     secure: bool
     target: str | None
+    size_setting: str | None = None
 
     @property
     def events(self) -> GrpclibEvents:

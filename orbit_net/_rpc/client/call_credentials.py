@@ -72,6 +72,8 @@ class CallCredentials:
         allow_plaintext: Also send the metadata without TLS. By default such a call fails with UNAUTHENTICATED.
     """
 
+    _side = "client"
+
     def __init__(
         self,
         provider: Callable[[AuthContext], Awaitable[MetadataLike | None] | MetadataLike | None],

@@ -35,7 +35,7 @@ from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
-from orbit_net._rpc.interceptor import CallHooks
+from orbit_net._rpc.interceptor import CallHooks, check_interceptors
 from orbit_net._rpc.transport.address import split_scheme
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net._rpc.transport.redaction import without_credentials
@@ -274,6 +274,7 @@ class Channel(compat.CallMaker, Openable):
     ) -> None:
         instance("settings", settings, ChannelSettings)
         capable("codec", codec, ("encode", "decode"))
+        check_interceptors(interceptors, "client")
         if balancing is not None:
             from orbit_net._rpc.client.balancer.config import check_balancing  # noqa: PLC0415 - rarely needed
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.client.channel import Channel
 from orbit_net._rpc.client.interceptors import OutgoingCall
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
-from orbit_net._rpc.interceptor import compose
+from orbit_net._rpc.interceptor import check_interceptors, compose
 from orbit_net._rpc.transport.credentials import Credentials, credentials_of
 from orbit_net._rpc.transport.tls import TlsConfig, tls_for
 
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from orbit_net._rpc.interceptor import Interceptor
+
+SIZE_SETTING: Final = "TransportConfig.max_message_size"
+"""The ``size_setting`` of channels whose settings come from a ``TransportConfig``. Their size errors name it."""
 
 
 class ChannelFactory:
@@ -36,13 +40,16 @@ class ChannelFactory:
         tls: TlsConfig | SSLContext | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         connector: Callable[[str], Awaitable[ByteStream]] | None = None,
+        size_setting: str | None = None,
         **options: Any,
     ) -> None:
         compose(interceptors, OutgoingCall.send)
+        check_interceptors(interceptors, "client")
         self._credentials = None if tls is None else credentials_of(tls)
         self._public: Credentials | None = None
         self.interceptors = interceptors
         self._connector = connector
+        self._size_setting = size_setting
         self._options = options
         self._hosts = KnownHosts()
 
@@ -56,6 +63,8 @@ class ChannelFactory:
             **self._options,
         )
         channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
+        if self._size_setting is not None:
+            channel.context = replace(channel.context, size_setting=self._size_setting)
         return channel
 
     def connector(self, target: str) -> Callable[[], Awaitable[ByteStream]] | None:

@@ -14,6 +14,7 @@ application leaves before it has seen the status.
 from __future__ import annotations
 
 import logging
+import re
 from contextlib import contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from dataclasses import replace
@@ -96,6 +97,8 @@ _exit_log: Final = LogRateLimiter(OUTAGE)
 MAX_SILENCE: Final = 30.0
 """Seconds that a call without a deadline gets for a status that may never come."""
 
+_SIZE_SETTINGS: Final = re.compile(r"max_(?:send|receive)_message")
+"""A channel's size limits, as local failures name them. A status from the server names the server's, and is kept."""
 _SLOW_EXIT: Final = MAX_SILENCE
 """Seconds after which an exit that goes on waiting logs a warning, as one that cancels its call does."""
 
@@ -181,6 +184,7 @@ class Call:
         self.wait_for_ready = wait_for_ready
         self.hash_key = hash_key
         self._timers = context.timers
+        self._size_setting = context.size_setting
         self._method = method
         self._retry_policy = retry
         self._watcher = watcher
@@ -659,6 +663,8 @@ class Call:
         assert failure is not None
         if failure is _ABORTED and self._cause is not None:
             return self._cause
+        if self._size_setting is not None and failure.status is Status.RESOURCE_EXHAUSTED:
+            failure = replace(failure, message=_SIZE_SETTINGS.sub(self._size_setting, failure.message))
         return with_http_head(error_by(failure, self._cause, self._attempt_deadline), self.stream)
 
     def deliver(self, outcome: Outcome | None = None) -> None:

@@ -314,7 +314,9 @@ class Stub:
 
     def __init__(self, channel: Channel | PooledConnection, **options: Unpack[CallOptions]) -> None:
         if isinstance(channel, type) or not callable(getattr(channel, "request", None)):
-            raise invalid_argument("channel", channel, "a Channel, or a connection of a pool")
+            raise invalid_argument(
+                "channel", channel, "a Channel, or a connection of a pool: await pool.get_connection(target)"
+            )
         self.channel = channel
         self._options: dict[str, Any] = _given(f"{type(self).__name__}()", options)
         if "deadline" in self._options:

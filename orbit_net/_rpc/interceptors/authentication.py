@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 from contextvars import ContextVar
+from inspect import isawaitable, iscoroutine
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.contracts import discard, is_pending
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import invalid_argument
+from orbit_net._base.validation import invalid_argument, several
 from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
@@ -52,11 +54,13 @@ class BearerAuthentication:
     The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """
 
+    _side = "server"
+
     def __init__(self, verify: Callable[[str], Awaitable[Any]], *, exempt: Collection[str] = ()) -> None:
         if not callable(verify):
             raise invalid_argument("verify", verify, "an async function that is given the token", secret=True)
         self._verify = verify
-        self._exempt = frozenset(exempt)
+        self._exempt = frozenset(several(exempt))
 
     async def __call__(
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
@@ -75,16 +79,37 @@ class BearerAuthentication:
 
     async def _ask(self, token: str, method: str) -> Any:
         try:
-            return await self._verify(token)
+            pending: Any = self._verify(token)
+            try:
+                identity = await pending
+            except TypeError:
+                if isawaitable(pending):
+                    raise
+                return _misused(method, "verify must be 'async def'")
+            if is_pending(identity) and not await _awaits_to_itself(identity):
+                discard(identity)
+                return _misused(method, f"verify returned a {type(identity).__name__}; an 'await' is missing in it")
         except GRPCError:
             raise
         except Exception as error:  # noqa: BLE001 - any failure denies access
             # Not its text or its trace: either may show the token.
             _log.error("the verification of a token for %s failed with %s", method, type(error).__name__)
             return None
+        return identity
 
     def __repr__(self) -> str:
         return f"<BearerAuthentication, {len(self._exempt)} methods exempt>"
+
+
+def _misused(method: str, fault: str) -> Any:
+    """Log an error in the use of ``verify``, and return the identity that rejects the token."""
+    _log.error("the verification of a token for %s failed: %s", method, fault)
+    return None
+
+
+async def _awaits_to_itself(identity: Any) -> bool:
+    """Return whether an awaitable is already its own result, as the model objects of some ORMs are."""
+    return isawaitable(identity) and not iscoroutine(identity) and await identity is identity
 
 
 def _take_token(metadata: Metadata) -> str | None:

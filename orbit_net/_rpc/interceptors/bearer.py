@@ -30,6 +30,8 @@ class BearerToken:
     never appears in errors or logs, and is never indexed by HPACK (RFC 7541 §7.1.3).
     """
 
+    _side = "client"
+
     def __init__(self, token: str | Callable[[], Awaitable[str]], *, allow_plaintext: bool = False) -> None:
         if isinstance(token, str) and not is_token(token):
             raise ConfigurationError("the bearer token is empty, or has whitespace or a character outside ASCII")

@@ -68,6 +68,11 @@ class ConcurrencyLimit:
         self._queue: deque[tuple[EventLoop, anyio.Event]] = deque()
 
     @property
+    def _side(self) -> str | None:
+        """A fixed limit also works on a channel. The adaptive one needs a server's call."""
+        return None if self._methods is None else "server"
+
+    @property
     def waiting(self) -> int:
         """The number of queued calls."""
         return len(self._queue)

@@ -39,6 +39,8 @@ class Validation:
     latter has compiled code, so no extra installs it.
     """
 
+    _side = "server"
+
     def __init__(self, *, exempt: Collection[str] = ()) -> None:
         from orbit_net import details  # noqa: PLC0415 - only servers that validate load these
         from orbit_net._rpc.codec import bridge  # noqa: PLC0415

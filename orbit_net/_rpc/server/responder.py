@@ -29,7 +29,7 @@ from orbit_net._rpc.server.response import (
     conclude,
     only_grpc_error,
 )
-from orbit_net.errors import EncodeError, LocalProtocolError, MessageTypeError
+from orbit_net.errors import EncodeError, LocalProtocolError, MessageTypeError, RpcError
 from orbit_net.status import Status, status_in
 
 if TYPE_CHECKING:
@@ -432,7 +432,10 @@ class Responder(Hooked, Generic[Reply]):
                 return
         # A unary response has exactly one message: OK without it would be a protocol error at the client.
         if not self._server_streaming and not self._sent:
-            _log.error("the handler of %s returned without sending a response message", self.method)
+            text = "the handler of %s returned without sending a response message"
+            if self._context.chain is not None and not self._runner.handled:
+                text = "an interceptor of %s returned without a response; it must 'await next(call)', or abort the call"
+            _log.error(text, self.method)
             await self._finish_with_status(Status.UNKNOWN, HIDDEN)
             return
         extra = self._trailing
@@ -461,6 +464,11 @@ class Responder(Hooked, Generic[Reply]):
             text = "the handler of %s failed"
             if isinstance(error, anyio.get_cancelled_exc_class()):
                 text = "the handler of %s raised a cancellation that was not its own"
+            elif isinstance(error, RpcError):
+                text = (
+                    "the handler of %s failed with an RpcError, so its caller gets UNKNOWN; "
+                    "to send that status, call current_call().abort(status, message)"
+                )
             if not is_loop_shutdown(error):  # at loop shutdown the handler may be cancelled before its connection
                 _log.error(text, self.method, exc_info=error)
                 if self._report is not None:

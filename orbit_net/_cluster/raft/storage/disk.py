@@ -10,6 +10,7 @@ from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._base.contracts import plain
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
@@ -85,6 +86,7 @@ class DurableStorage:
             warn_deprecated("DurableStorage(sync=)", "files=")
             if files is not None:
                 raise ConfigurationError("DurableStorage takes the argument sync= or files=, not both")
+            plain("DurableStorage.sync", sync)
             files = CustomSyncFiles(sync)
         self._replace_damaged = replace_damaged
         self._files = files or LocalFiles()

@@ -13,6 +13,7 @@ from enum import Enum
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from orbit_net._base.contracts import completed
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
@@ -27,6 +28,7 @@ from orbit_net._cluster.transactions.core.messages import (
     Vote,
     json_of,
 )
+from orbit_net._cluster.transactions.core.operations import state_after
 from orbit_net._cluster.transactions.core.read import asks_for_state, check_unchanged, is_read
 from orbit_net._cluster.transactions.core.records import (
     Applied,
@@ -182,7 +184,9 @@ class ParticipantCore:
         """Return an actor's committed state as JSON text."""
         actor = as_text(actor)
         text = self._states.get(actor)
-        return json_of("the state", self._behaviour(actor).initial(actor)) if text is None else text
+        if text is not None:
+            return text
+        return json_of("the state", completed("initial()", self._behaviour(actor).initial(actor)))
 
     def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> ParticipantState:
         """Return whether a transaction is unknown, prepared, committed, aborted or too old to tell at one actor."""
@@ -347,10 +351,7 @@ class ParticipantCore:
             changes = [operation for operation in operations if not is_read(operation)]
             if not changes:
                 return None
-            state = read_json(text)
-            for operation in changes:
-                state = behaviour.apply(state, operation)
-            return json_of("the state", state)
+            return json_of("the state", state_after(behaviour, text, changes))
         except TransactionRefused:
             raise
         except BaseException as error:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance, invalid_argument, whole
+from orbit_net._base.validation import instance, invalid_argument, several, whole
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class ServiceConfig:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "methods", tuple(self.methods))
-        object.__setattr__(self, "load_balancing", tuple(self.load_balancing))
+        object.__setattr__(self, "load_balancing", tuple(several(self.load_balancing)))
         self._check_parts()
         whole("ServiceConfig.max_connections_per_subchannel", self.max_connections_per_subchannel, 1, optional=True)
         for config in self.methods:

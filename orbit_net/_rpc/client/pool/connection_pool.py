@@ -18,7 +18,7 @@ from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import capable, duration, instance
 from orbit_net._rpc.client.balancer.config import check_balancing
 from orbit_net._rpc.client.call_counters import CallStats
-from orbit_net._rpc.client.channel_factory import ChannelFactory
+from orbit_net._rpc.client.channel_factory import SIZE_SETTING, ChannelFactory
 from orbit_net._rpc.client.pool.breaker import BreakerPolicy
 from orbit_net._rpc.client.pool.config import TransportConfig
 from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint, PoolContext
@@ -140,6 +140,7 @@ class ConnectionPool(Openable):
             "service_config": self.config.service_config(),
             "proxy": proxy,
             "random": random,
+            "size_setting": SIZE_SETTING,
             "balancing": balancing,
         }
         self._channels = ChannelFactory(**self._options)

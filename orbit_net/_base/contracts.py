@@ -1,0 +1,175 @@
+"""Checks of the objects and functions that users implement: state machines, storages, resolvers and hooks.
+
+Calling an ``async def`` or a generator function runs none of its body and returns a true value. Where a plain function
+is needed, that looks like a write that succeeded, or like a hook that said yes. There are two lines of defence:
+
+- When the object is passed in, :func:`implements` and :func:`plain` reject what cannot work. A method that a program
+  may never need, such as ``snapshot``, only gets a warning.
+- A wrapper or a lambda hides the kind of a function. So :func:`completed` and :func:`approves` check the result too,
+  wherever data or access depends on it.
+
+The reverse cannot be rejected early, because a plain function may return an awaitable. It fails at the ``await``
+without doing harm, and :func:`check_awaitable` then names the function.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, signature
+from types import AsyncGeneratorType, CoroutineType, GeneratorType, MethodType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+Result = TypeVar("Result")
+
+_log: Final = logging.getLogger("orbit_net.containment")
+
+_NOT_RUN: Final = frozenset({CoroutineType, GeneratorType, AsyncGeneratorType})
+"""The results of a call that has run none of the function's body."""
+
+
+class Method(NamedTuple):
+    """One method of an interface.
+
+    Attributes:
+        name: Its name.
+        parameters: The names of the arguments that it is called with, by position.
+        is_plain: Whether it must have done its work when it returns.
+        is_required: Whether every use of the object needs it.
+    """
+
+    name: str
+    parameters: tuple[str, ...] = ()
+    is_plain: bool = True
+    is_required: bool = True
+
+    def __str__(self) -> str:
+        return f"{self.name}({', '.join(self.parameters)})"
+
+
+def implements(name: str, value: Any, expected: str, methods: Iterable[Method]) -> None:
+    """Check that the argument ``name`` can work as an object with these methods, and at least one of them.
+
+    ``expected`` completes the sentence "it must be". Errors show only the value's type, since it may hold secrets.
+    """
+    is_class = isinstance(value, type)
+    owner = value.__name__ if is_class else type(value).__name__
+    found = {method: getattr(value, method.name, None) for method in methods}
+    present = {method: function for method, function in found.items() if is_written(function)}
+    lacking = [method for method in found if method not in present and (method.is_required or not present)]
+    if lacking:
+        names = ", ".join(map(str, lacking))
+        raise ConfigurationError(f"{name} is of type {owner}, which lacks {names}; it must be {expected}")
+    for method, function in present.items():
+        if not _accepts(function, len(method.parameters)):
+            # A class works as it is if its methods are static.
+            if is_class:
+                raise ConfigurationError(f"{name} is the class {owner}; pass an instance: {owner}(...)")
+            fault = f"{owner}.{method.name} has the wrong parameters: it is called as {method}"
+        elif method.is_plain and (kind := _deferring_kind(function)):
+            fault = _not_plain(f"{owner}.{method.name}", kind)
+        else:
+            continue
+        if method.is_required:
+            raise ConfigurationError(f"invalid {name}: {fault}")
+        _log.warning("the %s will fail when this method is needed: %s", name, fault)
+
+
+def is_written(method: object) -> bool:
+    """Return whether a method is callable, and not the empty body that a class inherits from one of our protocols."""
+    if not isinstance(method, MethodType):
+        return callable(method)
+    for cls in type(method.__self__).__mro__:
+        is_our_protocol = vars(cls).get("_is_protocol") and cls.__module__.startswith("orbit_net.")
+        if is_our_protocol and method.__func__ in vars(cls).values():
+            return False
+    return True
+
+
+def plain(name: str, function: Any) -> None:
+    """Check that an argument is None, or a function that has done its work when it returns."""
+    if isinstance(function, type) and any("__call__" in vars(each) for each in function.__mro__):
+        raise ConfigurationError(f"{name} is the class {function.__name__}; pass an instance: {function.__name__}(...)")
+    if function is not None and (kind := _deferring_kind(function)):
+        raise ConfigurationError(_not_plain(name, kind))
+
+
+def completed(name: str, result: Result) -> Result:
+    """Return the result of the plain function ``name``. Raises :class:`TypeError` if it shows that nothing has run."""
+    if type(result) in _NOT_RUN:
+        raise not_run(name, result)
+    return result
+
+
+def approves(name: str, result: object) -> bool:
+    """Return whether the plain function ``name`` has said yes. A pending result is logged, and is a no."""
+    if result is True or result is False:
+        return result
+    if is_pending(result):
+        _log.error("access denied: %s", not_run(name, result))
+        return False
+    return bool(result)
+
+
+def is_pending(result: object) -> bool:
+    """Return whether a result stands for one that is yet to come, as a coroutine, a generator or a future does."""
+    kind = type(result)
+    return kind in _NOT_RUN or hasattr(kind, "__await__") or hasattr(kind, "add_done_callback")
+
+
+def not_run(name: str, result: object) -> TypeError:
+    """Discard the pending result of the plain function ``name``, and return the error for it."""
+    discard(result)
+    return TypeError(
+        f"{name} returned a {type(result).__name__}, which nothing runs or awaits; "
+        "it must be a plain 'def' that does its work before it returns"
+    )
+
+
+def discard(result: object) -> None:
+    """Close a result if it is a coroutine, so that Python does not also warn that it was never awaited."""
+    if isinstance(result, CoroutineType) and not result.cr_suspended and not result.cr_running:
+        result.close()
+
+
+def check_awaitable(name: str, result: object) -> None:
+    """Raise a :class:`TypeError` that names the function if its result is not awaitable.
+
+    Call it after the ``await`` has raised a TypeError, so that a successful call pays nothing.
+    """
+    if not isawaitable(result):
+        raise TypeError(f"{name} must be 'async def': it returned {type(result).__name__}, not an awaitable") from None
+
+
+def _not_plain(name: str, kind: str) -> str:
+    return f"{name} is {kind}, so its body would never run; make it a plain 'def' that returns its result"
+
+
+def _deferring_kind(function: Any) -> str | None:
+    """Describe a function whose call runs none of its body. A decorator is not unwrapped: it may run the body."""
+    while isinstance(function, partial):
+        function = function.func
+    for each in (function, type(function).__call__):
+        if iscoroutinefunction(each) or isasyncgenfunction(each):
+            return "'async def'"
+        if isgeneratorfunction(each):
+            return "a generator function"
+    return None
+
+
+def _accepts(function: Any, count: int) -> bool:
+    """Return whether a function can be called with ``count`` positional arguments. True if that is unknown."""
+    try:
+        parameters = signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):
+        return True
+    try:
+        parameters.bind(*[None] * count)
+    except TypeError:
+        return False
+    return True

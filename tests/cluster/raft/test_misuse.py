@@ -1,0 +1,112 @@
+"""Raft does not acknowledge what a user's code has not done, and names the member that it cannot reach."""
+
+import anyio
+import pytest
+
+from orbit_net.errors import OutcomeUnknown, RaftError, StorageError
+from orbit_net.model import NodeId
+from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig, RaftConsensus, StateMachine, UserCommand
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+NODE, PEER = NodeId("alder"), NodeId("birch")
+CONFIG = RaftConfig(tick=0.05, heartbeat_interval=0.1, election_timeout=(0.2, 0.4), snapshot_threshold=2)
+
+
+async def later():
+    return None
+
+
+class Ledger(StateMachine):
+    """Returns a coroutine for the command "defer", and an awaitable of another kind for "task". It lacks restore."""
+
+    def __init__(self):
+        self.entries = []
+
+    def apply(self, index, command):
+        if command == UserCommand("defer"):
+            return later()
+        self.entries.append(command)
+        return Task() if command == UserCommand("task") else None
+
+    def snapshot(self):
+        return b"state"
+
+
+class Task:
+    def __await__(self):
+        return later().__await__()
+
+
+class AsyncRestore(Ledger):
+    async def restore(self, data):
+        pass
+
+
+class Reopenable(MemoryStorage):
+    def close(self):
+        pass
+
+
+async def lead(consensus):
+    await consensus.start(GrpcRaftTransport(NODE, {}))
+    await consensus.wait_leader()
+
+
+async def test_apply_that_returns_a_coroutine_fails_its_proposal_and_the_log_can_be_replayed(caplog):
+    storage = Reopenable()
+    async with RaftConsensus(NODE, [NODE], state_machine=Ledger(), storage=storage) as consensus:
+        await lead(consensus)
+        with pytest.raises(RaftError, match=r"was not applied: apply\(\) returned a coroutine"):
+            await consensus.propose(UserCommand("defer"))
+        assert isinstance((await consensus.propose(UserCommand("task"))).result, Task)
+    assert "was not applied" in caplog.text
+    ledger = Ledger()
+    async with RaftConsensus(NODE, [NODE], state_machine=ledger, storage=storage) as consensus:
+        await lead(consensus)
+        await consensus.read_index()
+    assert ledger.entries == [UserCommand("task")]
+
+
+@pytest.mark.parametrize("kind", [Ledger, AsyncRestore])
+async def test_node_does_not_start_on_a_snapshot_that_restore_has_not_loaded(kind):
+    storage = Reopenable()
+    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=kind(), storage=storage) as consensus:
+        await lead(consensus)
+        for number in range(3):
+            await consensus.propose(UserCommand(number))
+        await anyio.sleep(1)
+    assert storage.snapshot.index
+    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=kind(), storage=storage) as consensus:
+        with pytest.raises(TypeError, match="restore"):
+            await lead(consensus)
+
+
+async def test_persist_that_returns_a_coroutine_stops_the_node():
+    class Deferring(MemoryStorage):
+        defers = False
+
+        def persist(self, *arguments):
+            return later() if self.defers else super().persist(*arguments)
+
+    storage = Deferring()
+    async with RaftConsensus(NODE, [NODE], CONFIG, storage=storage) as consensus:
+        await lead(consensus)
+        storage.defers = True
+        with pytest.raises((OutcomeUnknown, StorageError)):
+            await consensus.propose(UserCommand(1))
+        with pytest.raises(StorageError) as raised:
+            await consensus.wait_stopped()
+    assert "persist() returned a coroutine" in str(raised.value.__cause__)
+
+
+async def test_voter_without_an_address_is_named_but_not_while_the_address_may_still_come(caplog):
+    async with RaftConsensus(NODE, [NODE, PEER], CONFIG) as consensus:
+        await consensus.start(GrpcRaftTransport(NODE, {"birch": "unix:/never/opened"}))
+        with pytest.raises(OutcomeUnknown, match="no address for default:birch"):
+            await consensus.wait_leader(1)
+        assert not caplog.records
+        await anyio.sleep(3)
+    [warning] = [text for text in caplog.messages if "no address" in text]
+    assert "'default:birch'" in warning
+    assert "it has addresses for 'birch'" in warning
