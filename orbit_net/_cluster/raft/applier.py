@@ -151,9 +151,10 @@ class Applier:
 
         The node goes on, as after an exception of ``apply``. If it stopped, this entry would stop it at each restart.
         """
-        error = RaftError(f"Raft entry {entry.index} was not applied: {not_run('apply()', coroutine)}")
-        _log.log(self._not_applied_log.level(time.monotonic(), logging.ERROR), "%s", error)
-        return error
+        reason = not_run("apply()", coroutine)
+        level = self._not_applied_log.level(time.monotonic(), logging.ERROR)
+        _log.log(level, "Raft entry %d was not applied: %s", entry.index, reason)
+        return RaftError(f"Raft entry {entry.index} was not applied: {reason}")
 
 
 def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, None, Any]] | None:

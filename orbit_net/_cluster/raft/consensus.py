@@ -87,8 +87,10 @@ def _check_members(node_id: NodeId, cluster_nodes: Any) -> None:
         raise ConfigurationError(f"{node_id} is not in cluster_nodes; {remedy}")
 
 
-_TRANSPORT: Final = (Method("send", ("message",), is_required=False),)
-"""A cluster of one node sends nothing."""
+_TRANSPORT: Final = (
+    Method("run", ("receiver",), is_plain=False, is_required=False),
+    Method("send", ("message",), is_required=False),  # a cluster of one node sends nothing
+)
 
 
 @set_module("orbit_net.raft")

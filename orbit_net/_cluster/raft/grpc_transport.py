@@ -6,7 +6,7 @@ import logging
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
 from anyio import TASK_STATUS_IGNORED
@@ -133,9 +133,8 @@ class GrpcRaftTransport(Openable):
         if security is not None:
             settings = security.introduced(self.node_id, settings)
         self._security = security
-        self._new_factory = partial(
-            ChannelFactory, size_setting=SIZE_SETTING, settings=settings, tls=tls, interceptors=self._interceptors
-        )
+        options: dict[str, Any] = {"interceptors": self._interceptors, "size_setting": SIZE_SETTING}
+        self._new_factory = partial(ChannelFactory, settings=settings, tls=tls, **options)
         self._channels = self._new_factory()
 
     async def open(self) -> Self:

@@ -232,10 +232,10 @@ class DurableParticipants(Openable):
         Raises :class:`ConfigurationError` if the type is already registered, or if ``apply`` is ``async def``.
         """
         instance("actor_type", actor_type, str, optional=False)
-        check_behaviour(behaviour)
         # A second behaviour would read states that the first has written.
         if actor_type in self._behaviours:
             raise ConfigurationError(f"the actor type {actor_type!r} is already registered")
+        check_behaviour(behaviour)
         self._behaviours[actor_type] = behaviour
 
     # --- lifecycle -------------------------------------------------------------------------------
