@@ -88,6 +88,13 @@ async def leaderless():
         await consensus.propose(HeartBeat())
 
 
+async def without_a_majority():
+    nodes = [NodeId("node-1"), NodeId("node-2")]
+    async with RaftConsensus(nodes[0], nodes) as consensus:
+        await consensus.start(GrpcRaftTransport(nodes[0], {}))
+        await consensus.wait_leader(0)
+
+
 async def check(target, **options):
     """Ask for the health of a server by a channel of its own."""
     async with Channel(target, **options) as channel:
@@ -182,6 +189,7 @@ TROUBLES = {
     "wrong message type": dict_for_message,
     "unknown node": unlisted_node,
     "no node hosts the actor type": unlisted_actor,
+    "timed out waiting for the Raft cluster": without_a_majority,
     "not the leader": leaderless,
     "unrecognised files in the data folder": unknown_files,
     "newer storage format": newer_format,
