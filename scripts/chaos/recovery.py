@@ -36,6 +36,7 @@ class _Probe:
     started: float = -inf
     """When the last successful call started."""
     error: str = ""
+    failures: int = 0
 
     async def run(self, client: ClusterClient) -> None:
         while True:
@@ -44,6 +45,7 @@ class _Probe:
                 await client.actor(Wallet, self.payer, timeout=CALL_TIMEOUT).pay(0, self.payee, Decimal(0))
             except OrbitError as error:
                 self.works_since, self.error = inf, f"{type(error).__name__}: {error}"
+                self.failures += 1
             else:
                 self.works_since, self.started = min(self.works_since, anyio.current_time()), started
             await anyio.sleep(_PAUSE)
@@ -56,6 +58,11 @@ class Recovery:
         self._clients = clients
         wallets = count(_FIRST_WALLET)
         self._probes = [_Probe(via, next(wallets), next(wallets)) for via in clients for _ in range(_PER_CLIENT)]
+
+    @property
+    def failures(self) -> int:
+        """The number of calls that have failed so far."""
+        return sum(probe.failures for probe in self._probes)
 
     async def run(self) -> None:
         """Call until cancelled."""

@@ -113,8 +113,11 @@ class Faults:
         return await self._partition(list(combinations(self._network.hosts, 2)), "all hosts")
 
     async def _blocked(self, name: str) -> str:
+        failures = self._recovery.failures
         self._network.block(name, PORT)
         blocked = await self._recovers(f"the port of {name} is blocked", _WHILE_BLOCKED, without=name)
+        if self._recovery.failures == failures:
+            self.callers.wrong.append(f"no call failed while the port of {name} was blocked, so nothing was tested")
         self._network.heal()
         return f"{blocked}; {await self._recovers('it is open again', _AFTER_RETURN)}"
 
@@ -183,13 +186,14 @@ FAULTS: Final[dict[str, Callable[[Faults], Awaitable[str]]]] = {
     "packet-loss": Faults.packet_loss,
     "overload": Faults.overload,
     "link-cut": Faults.link_cut,
+    # This one affects calls only while each node has its share of the actors.
+    "node-blocked": Faults.node_blocked,
+    "leader-blocked": Faults.leader_blocked,
     "node-moves": Faults.node_moves,
     "etcd-moves": Faults.etcd_moves,
     "postgres-moves": Faults.postgres_moves,
     "partition": Faults.partition,
     "total-partition": Faults.total_partition,
-    "node-blocked": Faults.node_blocked,
-    "leader-blocked": Faults.leader_blocked,
 }
 _ON_KEYSPACE: Final = [name for name in FAULTS if name not in ("etcd-moves", "postgres-moves")]
 _ON_ETCD: Final = [name for name in FAULTS if name != "leader-blocked"]
