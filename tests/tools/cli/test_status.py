@@ -170,7 +170,7 @@ def asking(monkeypatch):
         monkeypatch.setattr(status.ClusterWatch, "_ask_once", poll)
         return await status._ask([address(ONE)], status.ConnectionOptions(), 0, 3.0)
 
-    monkeypatch.setattr(status, "open_channel", lambda target, options: Unconnected())
+    monkeypatch.setattr(status, "open_channel", lambda target, **_: Unconnected())
     monkeypatch.setattr("orbit_net._tools.cli.cluster.watch.OperatorServiceStub", lambda channel, metadata: None)
     return ask
 
