@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 Other = TypeVar("Other")
 
 _NEVER = 1e9
-"""Seconds between polls and between sweeps, which would slow down virtual time. A single node knows all reminders."""
+"""The poll interval in seconds. A single node knows all reminders, and polls would slow down virtual time."""
+_SWEEP_INTERVAL = 12 * 3_600.0
+"""Seconds between sweeps: as for a large store, since hourly ones would slow down years of virtual time."""
 
 
 @set_module("orbit_net.testing")
@@ -64,7 +66,7 @@ class ActorCluster(Openable):
         node = ActorNode(info.id, directory, actors=self._settings, random=Random(0), store=self._store)
         host = node._parts.durable()  # noqa: SLF001 - internal to this package
         host.clock, host.reminders.interval = lambda: self._epoch + anyio.current_time(), _NEVER
-        host.sweep_interval = _NEVER
+        host.sweep_interval = _SWEEP_INTERVAL
         for actor_class in classes:
             node.register(actor_class, factory=self._factories.get(actor_class))
         return node

@@ -90,6 +90,14 @@ async def test_results_stay_for_a_day_and_then_go_without_a_call():
         assert len(store.commits) == commits
 
 
+async def test_results_go_within_37_hours_in_a_users_test_too(actor_cluster):
+    cluster = await actor_cluster(Order)
+    await cluster.actor(Order, "o", idempotency_key="request").ship(SECRET)
+    await cluster.actor(Order, "o").forget()
+    await anyio.sleep(37 * HOUR)
+    assert await cluster.actor(Order, "o", idempotency_key="request").ship("elsewhere") == "elsewhere"
+
+
 async def test_actor_that_stays_active_does_not_notice_the_sweep():
     store = ScriptedStore()
     async with sweeping(store) as cluster:
