@@ -146,8 +146,8 @@ class InvocationRouter:
         """The actor types that this node leaves to its peers, because it cannot use its state store."""
         self.unreachable: frozenset[str] = frozenset()
         """The actor types that this node leaves to its peers, because they cannot connect to it."""
-        self.lookup_rejection: Callable[[float], str | None] | None = None
-        """Given a peer's or client's deadline, returns why its invocation must not wait for a lookup, or None."""
+        self.lookup_rejection: Callable[[float, int], str | None] | None = None
+        """Given an invocation's deadline and earlier attempts, returns why it must not wait for a lookup, or None."""
         self._node_id = node_id
         self._lookup = directory
         self._links = links
@@ -252,7 +252,7 @@ class InvocationRouter:
         """Reject an invocation that must not wait for a lookup, and return whether it was rejected."""
         if self.lookup_rejection is None or not _retries(reply_to):
             return False
-        reason = self.lookup_rejection(reply_to.until)
+        reason = self.lookup_rejection(reply_to.until, attempts)
         if reason is not None:
             self._reject(invocation, reply_to, attempts, reason)
         return reason is not None

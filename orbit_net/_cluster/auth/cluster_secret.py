@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import ClassVar, Final, Literal
 
 from orbit_net._base.public import set_module
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, ConnectError
 
 _MIN_BYTES: Final = 16
 
@@ -70,6 +70,10 @@ class ClusterSecret:
 
     def __repr__(self) -> str:
         return f"<ClusterSecret, {len(self._secrets)} accepted>"
+
+
+class SecretMismatch(ConnectError):
+    """The two ends of a connection have no cluster secret in common."""
 
 
 def _code(secret: bytes, side: Literal["client", "server"], asked: bytes, own: bytes, node: str) -> bytes:

@@ -12,7 +12,7 @@ from urllib.parse import quote
 from orbit_net._base.contracts import approves, plain
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
-from orbit_net._cluster.auth.cluster_secret import ClusterSecret
+from orbit_net._cluster.auth.cluster_secret import ClusterSecret, SecretMismatch
 from orbit_net._cluster.auth.membership_service import NONCE, MembershipService
 from orbit_net._rpc.client.response import outcome_of
 from orbit_net._rpc.http2 import HeaderTemplate
@@ -205,7 +205,7 @@ class Prover:
             if answer is None:
                 raise self._refusal(connection, stream)
             if not self._secret.confirms(answer.code, question.nonce, own, self._node):
-                raise ConnectError(f"{connection.peer} does not know the secret of the cluster")
+                raise SecretMismatch(f"{connection.peer} does not know the secret of the cluster")
         finally:
             stream.release()
 
@@ -224,4 +224,5 @@ class Prover:
         if outcome.status is Status.UNIMPLEMENTED:
             text = "does not check the secret of the cluster: its server needs security.service among its services"
             return ConnectError(f"{connection.peer} {text}")
-        return ConnectError(f"{connection.peer} rejected this node: {outcome.message}")
+        kind = SecretMismatch if outcome.status is Status.PERMISSION_DENIED else ConnectError
+        return kind(f"{connection.peer} rejected this node: {outcome.message}")

@@ -31,14 +31,18 @@ class JoinGate:
     def __init__(self, parts: NodeParts, directory: JoinedDirectory, readiness: Readiness) -> None:
         self._node_id = parts.node_id
         self._router = parts.actor_parts.router
+        self._features = parts.features
         self._directory = directory
         self._readiness = readiness
         self._grace_ends = anyio.current_time() + _GRACE
 
-    def rejection(self, deadline: float) -> str | None:
-        """Return why an invocation with this deadline is rejected, or None if it may wait for a lookup."""
+    def rejection(self, deadline: float, attempts: int) -> str | None:
+        """Return why an invocation after so many ``attempts`` is rejected, or None if it may wait for a lookup."""
         if self._directory.trouble is None:
-            return None
+            # Its lookups first try its own key space, which has no leader. They succeed in the end, so a caller that
+            # knows no other node gets its retry served.
+            is_outside = not attempts and any(feature.is_outside_cluster for feature in self._features)
+            return f"{self._node_id}{NOT_JOINED}it is not a member of the Raft cluster" if is_outside else None
         if self._directory.has_joined:
             if self._readiness.stage in (Stage.LEAVING, Stage.GONE):
                 return None  # it has revoked its lease, and forwards its last invocations

@@ -51,6 +51,7 @@ from orbit_net.telemetry import Metrics
 if TYPE_CHECKING:
     import signal
     from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+    from types import TracebackType
 
     from orbit_net._base.aio.closing import Caller
     from orbit_net._cluster.node.features.transactions import TransactionFeature
@@ -136,8 +137,11 @@ class OrbitNode(Openable):
         channelz = ChannelzRegistry()
         self._standby = Standby(parts, self._operators, channelz)
         parts.features.append(self._standby)
+        self._reach: ReachMonitor | None = None
+        self._is_crashing = False
         if not isinstance(parts.directory, PeerDirectory):
-            parts.features.append(ReachMonitor(parts, parts.directory, self._readiness, self._refused_connections))
+            self._reach = ReachMonitor(parts, parts.directory, self._readiness, self._refused_connections)
+            parts.features.append(self._reach)
         if (interceptors or authenticate is not None) and isinstance(interceptors, list | tuple):  # else Server raises
             interceptors = [ClientGate(parts, authenticate), *interceptors]
         self._authenticates = authenticate is not None
@@ -359,6 +363,12 @@ class OrbitNode(Openable):
         self._failure = error
         self.leave()
 
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._is_crashing = isinstance(error, Exception)
+        await self.aclose()
+
     async def aclose(self) -> None:
         """Stop the node immediately. Call :meth:`drain` first for a graceful shutdown."""
         self._check_loop("a node")
@@ -372,6 +382,8 @@ class OrbitNode(Openable):
     async def _aclose(self) -> None:
         # Actors close first: they release their entries in the directory, which may be on this server.
         closers = [self._tasks.close, self.actors.aclose]
+        if self._reach is not None and self.stage is Stage.SERVING and not self._is_crashing:
+            closers.insert(0, self._reach.announce_stop)
         if self._parts.store.database is not None:
             closers.append(self._parts.store.database.aclose)
         if not isinstance(self.directory, PeerDirectory):

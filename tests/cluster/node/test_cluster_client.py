@@ -227,18 +227,18 @@ async def test_node_lets_calls_wait_only_briefly_at_its_start_and_not_after_it_h
     router = SimpleNamespace(reject_unresolved=rejected.append)
     directory = SimpleNamespace(trouble="not joined", has_joined=False)
     readiness = SimpleNamespace(stage=Stage.STARTING)
-    parts = SimpleNamespace(node_id="a", actor_parts=SimpleNamespace(router=router))
+    parts = SimpleNamespace(node_id="a", features=[], actor_parts=SimpleNamespace(router=router))
     gate, now = join_gate.JoinGate(parts, directory, readiness), anyio.current_time()
-    assert gate.rejection(now + 30) is None
-    assert gate.rejection(now + 1.5) is not None
+    assert gate.rejection(now + 30, 0) is None
+    assert gate.rejection(now + 1.5, 0) is not None
     await gate.run()
-    assert rejected == [gate.rejection(now + 30)] == ["a cannot look up actors: not joined"]
+    assert rejected == [gate.rejection(now + 30, 0)] == ["a cannot look up actors: not joined"]
     directory.trouble, directory.has_joined, readiness.stage = None, True, Stage.SERVING
-    assert gate.rejection(now + 30) is None
+    assert gate.rejection(now + 30, 0) is None
     directory.trouble = "no lease"
-    assert gate.rejection(now + 30) == "a cannot look up actors: no lease"
+    assert gate.rejection(now + 30, 0) == "a cannot look up actors: no lease"
     readiness.stage = Stage.LEAVING
-    assert gate.rejection(now + 30) is None
+    assert gate.rejection(now + 30, 0) is None
 
 
 OLD_CLIENT = """

@@ -48,6 +48,11 @@ class Feature:
         """Return why the node, although it serves, cannot take the place of another."""
         return None
 
+    @property
+    def is_outside_cluster(self) -> bool:
+        """Whether the directory depends on this part, and the node is known not to be one of its members."""
+        return False
+
     def voters(self) -> Collection[NodeId]:
         """Return the nodes whose votes this part depends on."""
         return ()

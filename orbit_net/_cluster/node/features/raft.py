@@ -240,6 +240,11 @@ class RaftFeature(Feature):
         """Return a reason if the node is a learner."""
         return _LEARNER if position(self.raft).is_learner else None
 
+    @property
+    def is_outside_cluster(self) -> bool:
+        """Whether the directory is the key space, and the node was removed from it or not added yet."""
+        return self._removed is not None and self._parts.config.directory.kind == "raft"
+
     def voters(self) -> Collection[NodeId]:
         """Return the voters of the Raft cluster."""
         return self.raft.get_cluster_nodes()

@@ -1,6 +1,7 @@
 """Detects peers that keep crashing, from the directory's events. No I/O, and no clock.
 
-A node that shuts down gracefully is DRAINING before its registration ends. Any other end of a registration is a crash.
+A node that stops on purpose is DRAINING before its registration ends, in the directory or by its own word. Any other
+end of a registration is a crash.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 A timeout alone proves nothing: this node may have been paused, or the peer may be busy. So there are two kinds of
 failure. A TCP connection is accepted by the peer's kernel, however slow its process is, and its failure counts by
 itself. A handshake needs the process, and its failure counts only if the peer itself reports that it was running
-normally at the time. That is the case behind a proxy that accepts connections and cannot forward them.
+normally at the time. That is the case behind a proxy that accepts connections and cannot forward them. Wrong
+credentials are no sign of slowness, and count by themselves too.
 """
 
 from __future__ import annotations
@@ -47,6 +48,8 @@ class Fault(Enum):
     """No TCP connection was made, or another node has the address."""
     HANDSHAKE = auto()
     """A TCP connection was made, but no gRPC connection."""
+    CREDENTIALS = auto()
+    """The peer has responded with another secret, or with a certificate that this node does not accept."""
 
 
 class Failure(NamedTuple):
@@ -76,7 +79,7 @@ class _Streak:
 
     @property
     def is_evidence(self) -> bool:
-        return self.count >= _MIN_FAILURES and (self.last.fault is Fault.ADDRESS or self.peer_was_steady)
+        return self.count >= _MIN_FAILURES and (self.last.fault is not Fault.HANDSHAKE or self.peer_was_steady)
 
 
 class Evidence:

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.node.readiness import Readiness
     from orbit_net.model import NodeId
+    from orbit_net.proto.orbit.node import GetReportResponse
     from orbit_net.server import ServerStream
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -45,6 +46,8 @@ _HEALTHY_TICKS: Final = 5
 """Ticks between the checks of a healthy peer, which add to the time until a fault is noticed."""
 _MAX_RATE: Final = 10
 """Checks of healthy peers per second, so that their cost does not grow with the cluster."""
+_STOP_TIMEOUT: Final = 0.25
+"""Seconds by which a silent peer may delay a node that stops: a round trip between continents."""
 _MAX_ERROR: Final = 200
 """Characters of a peer's error that are logged."""
 
@@ -90,6 +93,24 @@ class ReachMonitor(Feature):
         detail = f"reported by {reporters}" if reporters else "it returns once that has stayed fixed"
         return f"other nodes cannot connect to this node at {self._parts.address} ({detail})"
 
+    def report(self, report: GetReportResponse) -> None:
+        """Add a warning for each peer on probation, which itself does not know why it gets no actors."""
+        for peer, seconds in sorted(self._crashes.on_probation(anyio.current_time()).items()):
+            report.warnings.append(f"{peer.key} keeps crashing, and gets no actors from here for {seconds:.0f} s more")
+
+    async def announce_stop(self) -> None:
+        """Tell the peers that this node stops on purpose, although it has not drained."""
+        query = ReachQueryProto(withdrawn=self._state.withdrawn, stopping=True)
+        with anyio.move_on_after(_STOP_TIMEOUT):
+            async with anyio.create_task_group() as tasks:
+                for probe in self._probes.values():
+                    tasks.start_soon(probe.tell, query)
+
+    @property
+    def _has_work(self) -> bool:
+        """Whether peers need to connect to this node. One that only calls actors may well listen on loopback."""
+        return self._parts.config.has_raft or bool(self._parts.actors.actors.addressable_types)
+
     @property
     def _is_running(self) -> bool:
         return self._readiness.stage in (Stage.STARTING, Stage.SERVING)
@@ -103,7 +124,7 @@ class ReachMonitor(Feature):
                 refused = self._refused()
                 self._update_probes()
                 self._update_peers(now)
-                if self._is_running:
+                if self._is_running and self._has_work:
                     self._update_withdrawal(now)
                 for probe in self._probes.values():
                     if now >= probe.due:
@@ -196,6 +217,8 @@ class ReachMonitor(Feature):
         """Return this node's report for a member, or None for any other caller."""
         if not is_member(self._gate, call.peer, peer):
             return None
+        if query.stopping:
+            self._crashes.see(peer, NodeStatus.DRAINING, anyio.current_time())
         self._evidence.heard(peer, anyio.current_time(), steady_for=query.steady_seconds)
         verdict, probe = self._evidence.verdict(peer), self._probes.get(peer)
         if not query.withdrawn:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import ssl
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._cluster.actors.settings import secured
+from orbit_net._cluster.auth.cluster_secret import SecretMismatch
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.node.reach.evidence import Failure, Fault
 from orbit_net._rpc.client.channel_factory import ChannelFactory
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.model import NodeId
-    from orbit_net.proto.orbit.shared import ReachQueryProto, ReachReportProto
+    from orbit_net.proto.orbit.shared import ConnectionInfoResponseProto, ReachQueryProto, ReachReportProto
 
 _TIMEOUT: Final = 2.5
 """Seconds for a TCP connection or a response. That covers one lost SYN, which is sent again after 1 s."""
@@ -42,6 +44,12 @@ _PORT_INTERVAL: Final = 20.0
 """Seconds between new connections to a healthy peer. A firewall may block only those, and keep the established ones."""
 _LOCAL_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 """Errors that show only that this machine is out of resources."""
+
+
+def _is_about_credentials(error: BaseException | None) -> bool:
+    while error is not None and not isinstance(error, SecretMismatch | ssl.SSLCertVerificationError):
+        error = error.__cause__
+    return error is not None
 
 
 class Dialing:
@@ -116,6 +124,17 @@ class Probe:
         query_failure = await self._query(query, is_node, started, timeout)
         return failure or query_failure
 
+    async def tell(self, query: ReachQueryProto) -> None:
+        """Send a query if the peer is connected, and ignore the outcome."""
+        with suppress(OrbitError):
+            if self.report is not None:
+                await self._send(query, _TIMEOUT)
+
+    async def _send(self, query: ReachQueryProto, timeout: float) -> ConnectionInfoResponseProto:
+        request = ConnectionInfoRequestProto(source=NodeIdConverter.to_proto(self._own), reach=query)
+        stub = ConnectionServiceStub(self._dialing.channels.get(self.target))
+        return await stub.get_connection_info(request, timeout=timeout)
+
     async def _check_port(self, started: float) -> Failure | None:
         self._port_due = -inf
         try:
@@ -130,10 +149,8 @@ class Probe:
     async def _query(
         self, query: ReachQueryProto, is_node: Callable[[NodeId], bool], started: float, timeout: float
     ) -> Failure | None:
-        request = ConnectionInfoRequestProto(source=NodeIdConverter.to_proto(self._own), reach=query)
         try:
-            stub = ConnectionServiceStub(self._dialing.channels.get(self.target))
-            response = await stub.get_connection_info(request, timeout=timeout)
+            response = await self._send(query, timeout)
             responder = self.peer if response.node_id is None else NodeIdConverter.from_proto(response.node_id)
         except OrbitError as error:
             is_unconnected = isinstance(error.__cause__, ConnectError)
@@ -143,7 +160,8 @@ class Probe:
                 self.disconnect()
             elif is_unconnected:  # the channel may report an attempt that started before this call
                 earliest = started - _HANDSHAKE_TIMEOUT - _BACKOFF.maximum
-                return Failure(Fault.HANDSHAKE, str(error.__cause__), earliest)
+                fault = Fault.CREDENTIALS if _is_about_credentials(error) else Fault.HANDSHAKE
+                return Failure(fault, str(error.__cause__), earliest)
             return None
         # Only a known node counts as another one: Orbit-RS may respond with a name of its own choice.
         if responder != self.peer and is_node(responder):

@@ -60,29 +60,30 @@ FILES: tuple[bytes, ...] = (
     b"vocationResponseErrorB\x09\x0a\x07content\"\xe3\x01\x0a\x1aConnectionInfoRequestProto\x121\x0a\x06source\x18d "
     b"\x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06source\x12G\x0a\x0aactivating\x18e \x03(\x0b2'.orbit.shared.Addressa"
     b"bleReferenceProtoR\x0aactivating\x12\x14\x0a\x05waits\x18f \x01(\x08R\x05waits\x123\x0a\x05reach\x18g \x01(\x0b2"
-    b"\x1d.orbit.shared.ReachQueryProtoR\x05reach\"V\x0a\x0fReachQueryProto\x12%\x0a\x0esteady_seconds\x18\x01 \x01("
-    b"\x01R\x0dsteadySeconds\x12\x1c\x0a\x09withdrawn\x18\x02 \x01(\x08R\x09withdrawn\"\x89\x01\x0a\x10ReachReportProt"
-    b"o\x12\x18\x0a\x07reached\x18\x01 \x01(\x08R\x07reached\x12\x14\x0a\x05error\x18\x02 \x01(\x09R\x05error\x12'\x0a"
-    b"\x0ffailing_seconds\x18\x03 \x01(\x01R\x0efailingSeconds\x12\x1c\x0a\x09withdrawn\x18\x04 \x01(\x08R\x09withdraw"
-    b"n\"\xa7\x02\x0a\x1bConnectionInfoResponseProto\x122\x0a\x07node_id\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdPro"
-    b"toR\x06nodeId\x125\x0a\x06status\x18d \x01(\x0e2\x1d.orbit.shared.NodeStatusProtoR\x06status\x12\x16\x0a\x06host"
-    b"ed\x18e \x03(\x0dR\x06hosted\x12\x1b\x0a\x09stands_in\x18f \x01(\x08R\x08standsIn\x122\x0a\x05waits\x18g \x03("
-    b"\x0b2\x1c.orbit.shared.ActorWaitProtoR\x05waits\x124\x0a\x05reach\x18h \x01(\x0b2\x1e.orbit.shared.ReachReportPr"
-    b"otoR\x05reach\"\xbc\x01\x0a\x0eActorWaitProto\x12?\x0a\x06caller\x18\x01 \x01(\x0b2'.orbit.shared.AddressableRef"
-    b"erenceProtoR\x06caller\x12?\x0a\x06callee\x18\x02 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06callee"
-    b"\x12\x16\x0a\x06queued\x18\x03 \x01(\x08R\x06queued\x12\x10\x0a\x03age\x18\x04 \x01(\x01R\x03age\"\xef\x03\x0a"
-    b"\x16InvocationRequestProto\x12E\x0a\x09reference\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x09"
-    b"reference\x12\x16\x0a\x06method\x18\x02 \x01(\x09R\x06method\x12\x1c\x0a\x09arguments\x18\x03 \x01(\x09R\x09argu"
-    b"ments\x12;\x0a\x06reason\x18\x04 \x01(\x0e2#.orbit.shared.InvocationReasonProtoR\x06reason\x12A\x0a\x07callers"
-    b"\x18d \x03(\x0b2'.orbit.shared.AddressableReferenceProtoR\x07callers\x125\x0a\x08declined\x18e \x03(\x0b2\x19.or"
-    b"bit.shared.NodeIdProtoR\x08declined\x12K\x0a\x07context\x18f \x03(\x0b21.orbit.shared.InvocationRequestProto.Con"
-    b"textEntryR\x07context\x12\x18\x0a\x07durable\x18g \x01(\x09R\x07durable\x1a:\x0a\x0cContextEntry\x12\x10\x0a\x03"
-    b"key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"/\x0a\x17InvocationRes"
-    b"ponseProto\x12\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"v\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0bd"
-    b"escription\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a"
-    b"\x07classes\x18d \x01(\x09R\x07classes\"F\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescri"
-    b"ption\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status*5\x0a\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION"
-    b"\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
+    b"\x1d.orbit.shared.ReachQueryProtoR\x05reach\"r\x0a\x0fReachQueryProto\x12%\x0a\x0esteady_seconds\x18\x01 \x01("
+    b"\x01R\x0dsteadySeconds\x12\x1c\x0a\x09withdrawn\x18\x02 \x01(\x08R\x09withdrawn\x12\x1a\x0a\x08stopping\x18\x03 "
+    b"\x01(\x08R\x08stopping\"\x89\x01\x0a\x10ReachReportProto\x12\x18\x0a\x07reached\x18\x01 \x01(\x08R\x07reached"
+    b"\x12\x14\x0a\x05error\x18\x02 \x01(\x09R\x05error\x12'\x0a\x0ffailing_seconds\x18\x03 \x01(\x01R\x0efailingSecon"
+    b"ds\x12\x1c\x0a\x09withdrawn\x18\x04 \x01(\x08R\x09withdrawn\"\xa7\x02\x0a\x1bConnectionInfoResponseProto\x122"
+    b"\x0a\x07node_id\x18\x01 \x01(\x0b2\x19.orbit.shared.NodeIdProtoR\x06nodeId\x125\x0a\x06status\x18d \x01(\x0e2"
+    b"\x1d.orbit.shared.NodeStatusProtoR\x06status\x12\x16\x0a\x06hosted\x18e \x03(\x0dR\x06hosted\x12\x1b\x0a\x09stan"
+    b"ds_in\x18f \x01(\x08R\x08standsIn\x122\x0a\x05waits\x18g \x03(\x0b2\x1c.orbit.shared.ActorWaitProtoR\x05waits"
+    b"\x124\x0a\x05reach\x18h \x01(\x0b2\x1e.orbit.shared.ReachReportProtoR\x05reach\"\xbc\x01\x0a\x0eActorWaitProto"
+    b"\x12?\x0a\x06caller\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06caller\x12?\x0a\x06callee\x18"
+    b"\x02 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x06callee\x12\x16\x0a\x06queued\x18\x03 \x01(\x08R\x06q"
+    b"ueued\x12\x10\x0a\x03age\x18\x04 \x01(\x01R\x03age\"\xef\x03\x0a\x16InvocationRequestProto\x12E\x0a\x09reference"
+    b"\x18\x01 \x01(\x0b2'.orbit.shared.AddressableReferenceProtoR\x09reference\x12\x16\x0a\x06method\x18\x02 \x01("
+    b"\x09R\x06method\x12\x1c\x0a\x09arguments\x18\x03 \x01(\x09R\x09arguments\x12;\x0a\x06reason\x18\x04 \x01(\x0e2#."
+    b"orbit.shared.InvocationReasonProtoR\x06reason\x12A\x0a\x07callers\x18d \x03(\x0b2'.orbit.shared.AddressableRefer"
+    b"enceProtoR\x07callers\x125\x0a\x08declined\x18e \x03(\x0b2\x19.orbit.shared.NodeIdProtoR\x08declined\x12K\x0a"
+    b"\x07context\x18f \x03(\x0b21.orbit.shared.InvocationRequestProto.ContextEntryR\x07context\x12\x18\x0a\x07durable"
+    b"\x18g \x01(\x09R\x07durable\x1a:\x0a\x0cContextEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a"
+    b"\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"/\x0a\x17InvocationResponseProto\x12\x14\x0a\x05value\x18\x01 "
+    b"\x01(\x09R\x05value\"v\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescrip"
+    b"tion\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a\x07classes\x18d \x01(\x09R\x07classes\"F"
+    b"\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01("
+    b"\x05R\x06status*5\x0a\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01"
+    b"b\x06proto3",
     # orbit/shared/connection.proto
     b"\x0a\x1dorbit/shared/connection.proto\x12\x0corbit.shared\x1a\x1borbit/shared/messages.proto2\xc7\x01\x0a\x11Con"
     b"nectionService\x12H\x0a\x0aOpenStream\x12\x1a.orbit.shared.MessageProto\x1a\x1a.orbit.shared.MessageProto(\x010"
@@ -172,6 +173,7 @@ COMMENTS: dict[str, str] = {
     'orbit.shared.ReachQueryProto': 'The state of a node that asks whether it can be reached.',
     'orbit.shared.ReachQueryProto.steady_seconds': 'For how long the node has been neither stalled nor overloaded.',
     'orbit.shared.ReachQueryProto.withdrawn': 'Whether the node has withdrawn, because its peers cannot connect to it.',
+    'orbit.shared.ReachQueryProto.stopping': 'Whether the node is stopping on purpose, so that the end of its registration is no crash.',
     'orbit.shared.ReachReportProto': "A node's report on its connections to the requesting node.",
     'orbit.shared.ReachReportProto.reached': 'Whether the last attempt succeeded.',
     'orbit.shared.ReachReportProto.error': 'The last error, if the failures are evidence that the requesting node is unreachable.',

@@ -14,9 +14,12 @@ from orbit_net._cluster.node.reach.evidence import Steadiness
 from orbit_net._cluster.node.sections import MEMORY
 from orbit_net._tools.cli import status
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net.actors import Actor
+from orbit_net.actors import Actor, connect
+from orbit_net.client import Channel
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.proto.orbit.node import GetReportRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.testing import virtual_time
 from support.certificates import Authority
 from support.etcd_server import free_ports
@@ -56,6 +59,10 @@ class Stored(Actor[Count]):
         return self.state.calls
 
 
+class Crash(Exception):
+    pass
+
+
 class Cluster(dict):
     """The running nodes by name. With the kind "etcd", the key space of the node "s" plays etcd."""
 
@@ -63,6 +70,7 @@ class Cluster(dict):
         self.firewall, self.tasks = firewall, tasks
         self.doubled, self.activations = [], 0
         self.is_durable, self.security = False, {}
+        self.crashing, self.callers = set(), set()
         self.ports = dict(zip(names + "s", free_ports(len(names) + 1), strict=True))
         self._names, self._kind, self._stops = names, kind, {}
 
@@ -74,7 +82,8 @@ class Cluster(dict):
         if name != "s" and self._kind == "etcd":
             directory = {"kind": "etcd", "endpoints": [self.address("s")], "prefix": "/application"}
             return NodeConfig.load(environment={}, node=node, directory=directory, security=self.security)
-        peers = {one: self.address(one) for one in (name if name == "s" else self._names)}
+        members = name if name == "s" else self._names.replace("j", "") + "j" * (name == "j")  # "j" is never added
+        peers = {one: self.address(one) for one in members}
         return NodeConfig.load(environment={}, node=node, peers=peers, directory={"kind": "raft"}, raft=COARSE_RAFT)
 
     async def start(self, name, **keys):
@@ -84,13 +93,16 @@ class Cluster(dict):
         source.set(name)
         stop, stopped = self._stops[name] = anyio.Event(), anyio.Event()
         node = self[name] = OrbitNode(self._config(name, keys))
-        if name != "s":
+        if name != "s" and name not in self.callers:
             node.register(Where, factory=partial(Where, self, name))
         if name != "s" and self.is_durable:
             node.register(Stored)
-        async with node:
-            task_status.started()
-            await stop.wait()
+        with suppress(Crash):
+            async with node:
+                task_status.started()
+                await stop.wait()
+                if name in self.crashing:
+                    raise Crash
         stopped.set()
 
     async def stop(self, name):
@@ -401,6 +413,38 @@ async def test_nodes_that_send_no_reports_are_avoided_but_evict_no_node(running)
         assert await cluster.call("b") == {"a", "b"}
 
 
+async def test_unreachable_node_that_only_calls_actors_stays_ready(running):
+    async with running("ab", later="c") as cluster:
+        cluster.callers = {"c"}
+        cluster.block("c", "refuse")
+        await cluster.start("c")
+        await anyio.sleep(3 * LEASE)
+        assert cluster["a"]._parts.reach.failing
+        assert (cluster.withdrawn(), cluster.not_ready("c")) == (set(), [])
+        assert await cluster.call("c") == {"a", "b"}
+
+
+async def test_node_with_another_secret_gets_no_new_actors(running):
+    async with running("ab", later="c", security={"secrets": ["s" * 16]}) as cluster:
+        cluster.security = {"secrets": ["w" * 16]}
+        await cluster.start("c")
+        await within(2 * LEASE, lambda: cluster["a"]._parts.reach.failing)
+        assert await cluster.call("a") == {"a", "b"}
+
+
+async def test_client_leaves_a_node_that_was_never_added_unless_it_has_no_other(running):
+    async with running("a", "raft", later="j") as cluster:
+        await cluster.start("j", joins=True)
+        await within(60, lambda: "waits to be added" in "".join(cluster.not_ready("j")))
+        await within(60, lambda: cluster["j"].directory.trouble is None)
+        async with connect([cluster.address("j"), cluster.address("a")]) as client:
+            for key in range(30):
+                assert await client.actor(Where, key, timeout=2).get() == "a"
+                await anyio.sleep(2.5)
+        async with connect(cluster.address("j")) as client:
+            assert await client.actor(Where, "new").get() == "a"
+
+
 # --- a node that keeps crashing ------------------------------------------------------------------
 
 
@@ -413,8 +457,9 @@ async def share_after(cluster, seconds):
     return len(cluster["b"].actors.actors) if "b" in cluster else 0
 
 
-async def restart(cluster, *, is_clean):
-    if is_clean:
+async def restart(cluster, how):
+    cluster.crashing = {"b"} if how == "crash" else set()
+    if how == "drain":
         await cluster["b"].drain()
     await cluster.stop("b")
     await share_after(cluster, 1)
@@ -425,18 +470,22 @@ async def restart(cluster, *, is_clean):
 async def test_node_that_has_crashed_twice_gets_actors_only_after_it_has_stayed_up(running, caplog):
     async with running("ab", is_durable=True) as cluster:
         share = await share_after(cluster, 1)
-        await restart(cluster, is_clean=False)
+        await restart(cluster, "crash")
         assert await share_after(cluster, 12) == share > 0
-        await restart(cluster, is_clean=False)
+        await restart(cluster, "crash")
         assert await share_after(cluster, 50) == 0
+        async with Channel(cluster.address("a")) as channel:
+            [warning] = (await OperatorServiceStub(channel).get_report(GetReportRequest())).warnings
+        assert warning.startswith("b keeps crashing")
         assert await cluster.call("a") == {"a"}
         assert await share_after(cluster, 30) == share
     assert sum("keeps crashing" in message for message in caplog.messages) == 1
 
 
-async def test_clean_restarts_delay_nothing(running):
+@pytest.mark.parametrize("how", ["drain", "close"])
+async def test_clean_restarts_delay_nothing(running, how):
     async with running("ab", is_durable=True) as cluster:
         share = await share_after(cluster, 1)
         for _ in range(3):
-            await restart(cluster, is_clean=True)
+            await restart(cluster, how)
             assert await share_after(cluster, 12) == share > 0
