@@ -10,12 +10,14 @@ from grpclib.config import Configuration
 from orbit_net._rpc.http2 import KeepaliveSettings, PeerTimeoutSettings, ServerKeepaliveSettings
 from orbit_net._rpc.http2.settings import DefaultSize
 from orbit_net.client import BackoffPolicy, ChannelSettings
+from orbit_net.grpclib._forwarding import other_names
 from orbit_net.server import ServerSettings
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 __all__ = ["Configuration", "channel_settings", "server_settings"]
+__getattr__ = other_names(__name__)
 
 _LARGEST: Final = 2**31 - 1
 """Bytes: grpclib knows no limit, and protobuf no larger message."""

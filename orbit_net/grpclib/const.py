@@ -2,4 +2,7 @@
 
 from grpclib.const import Cardinality, Handler, Status
 
+from orbit_net.grpclib._forwarding import other_names
+
 __all__ = ["Cardinality", "Handler", "Status"]
+__getattr__ = other_names(__name__)

@@ -12,6 +12,8 @@ from grpclib.events import (
     listen,
 )
 
+from orbit_net.grpclib._forwarding import other_names
+
 __all__ = [
     "RecvInitialMetadata",
     "RecvMessage",
@@ -23,3 +25,4 @@ __all__ = [
     "SendTrailingMetadata",
     "listen",
 ]
+__getattr__ = other_names(__name__)

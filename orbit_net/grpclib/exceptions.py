@@ -2,4 +2,7 @@
 
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 
+from orbit_net.grpclib._forwarding import other_names
+
 __all__ = ["GRPCError", "ProtocolError", "StreamTerminatedError"]
+__getattr__ = other_names(__name__)

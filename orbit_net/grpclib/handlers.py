@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
+import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net.errors import RpcError
@@ -26,13 +28,21 @@ class Handlers:
     def __init__(self, cleanup: float) -> None:
         self._cleanup = cleanup
         self._running: dict[ServerStream[Any, Any], None] = {}
+        self._admitted: WeakSet[Any] = WeakSet()
+        self._admit: Callable[[], None] | None = None
+        """Called before the first handler of each connection. If it raises, the call fails."""
 
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         """Run the handler of a call."""
+        if self._admit is not None and (connection := call._stream.connection) not in self._admitted:  # noqa: SLF001
+            self._admit()
+            self._admitted.add(connection)
         call._runner.cleanup_timeout = self._cleanup  # noqa: SLF001
         self._running[call] = None
         try:
             await proceed(call)
+            if getattr(call, "_cancel_done", False):
+                await _keep_open(call)
         except RpcError as error:
             raise GRPCError(error.status, error.message, error.details) from error
         finally:
@@ -42,3 +52,14 @@ class Handlers:
         """Cancel all running handlers. Does not wait."""
         for call in self._running:
             call._runner.cancel(call)  # noqa: SLF001
+
+
+async def _keep_open(call: ServerStream[Any, Any]) -> None:
+    """Wait until another task ends the call, or it is cancelled.
+
+    A handler sets grpclib's ``_cancel_done`` so that its return does not end the call, and callbacks go on sending.
+    """
+    if not call._finished:  # noqa: SLF001
+        finished = anyio.Event()
+        call._on_finished = finished.set  # noqa: SLF001
+        await finished.wait()

@@ -2,4 +2,7 @@
 
 from grpclib.metadata import Deadline
 
+from orbit_net.grpclib._forwarding import other_names
+
 __all__ = ["Deadline"]
+__getattr__ = other_names(__name__)

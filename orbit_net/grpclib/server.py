@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import socket
 import warnings
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import grpclib.server
 
 from orbit_net import server
 from orbit_net.errors import ConfigurationError
-from orbit_net.grpclib.config import server_settings
+from orbit_net.grpclib._connecting import asyncio_loop
+from orbit_net.grpclib._forwarding import other_names
+from orbit_net.grpclib.config import Configuration, server_settings
 from orbit_net.grpclib.encoding.proto import status_details_codec as details_codec
 from orbit_net.grpclib.handlers import Handlers
 from orbit_net.grpclib.sockets import BoundSockets, address_of, bound
@@ -19,10 +22,9 @@ from orbit_net.net import UnixAddress
 
 if TYPE_CHECKING:
     import ssl as _ssl
-    from collections.abc import Collection
+    from collections.abc import Collection, Sequence
     from types import TracebackType
 
-    from grpclib.config import Configuration
     from grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
     from grpclib.server import Stream
 else:
@@ -30,9 +32,32 @@ else:
     from orbit_net.server import ServerStream as Stream
 
 __all__ = ["Server", "Stream"]
+__getattr__ = other_names(__name__)
 
 CLEANUP: Final = 10.0
 """Seconds that a handler has for its ``finally`` after it was cancelled."""
+
+_ABSENT: Final = {
+    "_mapping": "pass all services to the constructor, and call their __mapping__() for the methods",
+    "_codec": "keep the codec that you pass to the constructor",
+    "_status_details_codec": "keep the codec that you pass to the constructor",
+    "_h2_config": "orbit_net has its own HTTP/2; pass config to the constructor",
+    "_handlers": "orbit_net.channelz lists the connections",
+    "_server_closed_fut": "await wait_closed()",
+}
+"""The state of grpclib's server that has no counterpart, and what to use instead."""
+
+
+class _Admitted:
+    """The result of ``Server._protocol_factory``. It has no attributes, so that code that would change it fails."""
+
+    __slots__ = ()
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(f"orbit_net's server has no protocol with {name!r}: use start() and RecvRequest listeners")
+
+
+_ADMITTED: Final = _Admitted()
 
 
 class Server(grpclib.server.Server):
@@ -63,6 +88,7 @@ class Server(grpclib.server.Server):
             interceptors=[running],
         )
         self._take(made, running)
+        self._config = (config or Configuration()).__for_server__()
 
     @classmethod
     def over(cls, opened: server.Server, running: Handlers) -> Self:
@@ -81,9 +107,30 @@ class Server(grpclib.server.Server):
         self._server: Any = None
         self.__dispatch__ = made.__dispatch__
 
+    @cached_property
+    def _loop(self) -> Any:  # type: ignore[override]
+        return asyncio_loop()
+
+    def _protocol_factory(self) -> Any:
+        """Return a token that admits a connection. An override runs before each connection's first handler."""
+        return _ADMITTED
+
+    def __admit(self) -> None:
+        if self._protocol_factory() is not _ADMITTED:
+            raise ConfigurationError(
+                "orbit_net has its own HTTP/2, so _protocol_factory() must return what the inherited method returns; "
+                "check clients in a RecvRequest listener"
+            )
+
+    if not TYPE_CHECKING:  # type checkers would accept any name
+
+        def __getattr__(self, name: str) -> Any:
+            remedy = f": {_ABSENT[name]}" if name in _ABSENT else ""
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{remedy}")
+
     async def start(
         self,
-        host: str | None = None,
+        host: str | Sequence[str] | None = None,
         port: int | None = None,
         *,
         path: str | None = None,
@@ -104,6 +151,8 @@ class Server(grpclib.server.Server):
             raise RuntimeError("cannot start the server: it was started already")
         if sum(given is not None for given in (path, sock, port if host is None else host)) != 1:
             raise ValueError("specify exactly one of host and port, path, or sock")
+        if getattr(self._protocol_factory, "__func__", None) is not _OWN_FACTORY:
+            self._running._admit = self.__admit  # noqa: SLF001 - not public
         sockets: list[socket.socket] = []
         if sock is not None:
             sock.listen(backlog)
@@ -155,3 +204,6 @@ class Server(grpclib.server.Server):
 
     def __repr__(self) -> str:
         return f"<grpclib {self._served!r}>"
+
+
+_OWN_FACTORY: Final = Server._protocol_factory  # noqa: SLF001

@@ -35,7 +35,7 @@ def address_of(raw: socket.socket) -> Address:
 
 
 async def bound(
-    host: str | None,
+    host: str | Sequence[str] | None,
     port: int | None,
     family: int,
     flags: int,
@@ -44,11 +44,15 @@ async def bound(
     reuse_address: bool | None,
     reuse_port: bool | None,
 ) -> list[socket.socket]:
-    """Return a listening socket for each address of ``host``; None or an empty string means all interfaces.
+    """Return a listening socket for each address of one or several hosts; None or an empty string means all interfaces.
 
     Raises :class:`OSError` if an address cannot be bound, after closing the sockets already opened.
     """
-    found = await anyio.getaddrinfo(host or None, port or 0, family=family, type=socket.SOCK_STREAM, flags=flags)
+    found = []
+    for name in [host] if host is None or isinstance(host, str | bytes) else host:
+        found += await anyio.getaddrinfo(name or None, port or 0, family=family, type=socket.SOCK_STREAM, flags=flags)
+    if not found:
+        raise ValueError("cannot start the server: the list of hosts is empty")
     reuse_address = os.name == "posix" and sys.platform != "cygwin" if reuse_address is None else reuse_address
     sockets: list[socket.socket] = []
     try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_net import testing
+from orbit_net.grpclib._forwarding import other_names
 from orbit_net.grpclib.client import Channel
 from orbit_net.grpclib.config import channel_settings, server_settings
 from orbit_net.grpclib.encoding.proto import status_details_codec as details_codec
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
 
 __all__ = ["ChannelFor"]
+__getattr__ = other_names(__name__)
 
 
 class ChannelFor(testing.ChannelFor):

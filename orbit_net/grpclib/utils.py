@@ -12,11 +12,13 @@ import anyio
 
 from orbit_net._base.aio.backend import asyncio_module, loop_caller, running_loop
 from orbit_net._base.fork import reset_signal_in_child
+from orbit_net.grpclib._forwarding import other_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
 __all__ = ["graceful_exit"]
+__getattr__ = other_names(__name__)
 
 
 class Closable(Protocol):

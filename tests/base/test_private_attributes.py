@@ -235,6 +235,16 @@ def test_grpclib_default_tls_context_accepts_verify_paths():
     assert "verify_paths" in inspect.signature(grpclib.client.Channel._get_default_ssl_context).parameters
 
 
+@relies_on("_ChannelState", "_cancel_done", "_connected", "_get_authority", "_typing")
+def test_grpclib_has_the_private_names_that_the_adapter_offers():
+    """grpclib/: programs written for grpclib use these names."""
+    assert {"IDLE", "CONNECTING", "READY", "TRANSIENT_FAILURE"} <= set(grpclib.client._ChannelState.__members__)
+    assert grpclib.client.Channel._get_authority(None, "::1", 1) == "[::1]:1"
+    assert isinstance(grpclib.client.Channel._connected, property)
+    assert import_module("grpclib.server").Stream._cancel_done is False
+    assert import_module("grpclib._typing").IServable
+
+
 @relies_on("dynamic_entries", "table_size_changes")
 def test_hpack_encoder_accepts_a_replaced_dynamic_table():
     """_rpc/http2/hpack.py: replaces the dynamic table's deque, and edits the pending table size updates."""

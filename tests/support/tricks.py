@@ -76,7 +76,10 @@ REQUIRED = {
     "_rpc/interceptor.py": {"_listeners"},
     "_rpc/server/grpclib_events.py": {"_DispatchServerEvents"},
     "_rpc/server/server.py": {"_DispatchServerEvents"},
-    "grpclib/client.py": {"_get_default_ssl_context", "_listeners"},
+    "grpclib/_typing.py": {"_typing"},
+    "grpclib/client.py": {"_ChannelState", "_get_authority", "_get_default_ssl_context", "_listeners"},
+    "grpclib/_connecting.py": {"_connected"},
+    "grpclib/handlers.py": {"_cancel_done"},
 }
 """Private or undocumented names without a fallback."""
 

@@ -75,6 +75,7 @@ class Responder(Hooked, Generic[Reply]):
     _trailing: Sequence[Field] = ()
     _headers_sent = _trailers_sent = _dispatching_trailers = False
     _early = ""
+    _on_finished: Callable[[], None] | None = None  # for a call that outlives its handler, in the grpclib adapter
     _headers_lock: anyio.Lock | None = None
     _sent = 0
     _senders: ResponseSenders | None = None
@@ -388,6 +389,8 @@ class Responder(Hooked, Generic[Reply]):
                 _log.error("%s of %s could not be sent: %s", lost[0], self.method, lost[1])
         self._trailers_sent = True
         self._status = status, message
+        if self._on_finished is not None:
+            self._on_finished()
 
     def abort(
         self, status: Status, message: str | None = None, details: Any = None, *, metadata: MetadataLike | None = None
@@ -416,6 +419,8 @@ class Responder(Hooked, Generic[Reply]):
         self._context.timers.check_home("a call")
         self._trailers_sent = True
         self._stream.reset(ErrorCodes.CANCEL)
+        if self._on_finished is not None:
+            self._on_finished()
 
     def _check_open(self) -> None:
         failure = self._stream.failure

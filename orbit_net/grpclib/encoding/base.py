@@ -2,4 +2,7 @@
 
 from grpclib.encoding.base import GRPC_CONTENT_TYPE, CodecBase, StatusDetailsCodecBase
 
+from orbit_net.grpclib._forwarding import other_names
+
 __all__ = ["GRPC_CONTENT_TYPE", "CodecBase", "StatusDetailsCodecBase"]
+__getattr__ = other_names(__name__)

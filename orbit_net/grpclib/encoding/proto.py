@@ -7,7 +7,10 @@ from typing import Any
 
 from grpclib.encoding.proto import ProtoCodec, ProtoStatusDetailsCodec
 
+from orbit_net.grpclib._forwarding import other_names
+
 __all__ = ["ProtoCodec", "ProtoStatusDetailsCodec", "status_details_codec"]
+__getattr__ = other_names(__name__)
 
 
 def status_details_codec(codec: Any, chosen: Any) -> Any:

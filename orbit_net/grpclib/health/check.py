@@ -12,11 +12,13 @@ import anyio
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import shown
+from orbit_net.grpclib._forwarding import other_names
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
 __all__ = ["DEFAULT_CHECK_TIMEOUT", "DEFAULT_CHECK_TTL", "CheckBase", "ServiceCheck", "ServiceStatus"]
+__getattr__ = other_names(__name__)
 
 DEFAULT_CHECK_TTL: Final = 30.0
 DEFAULT_CHECK_TIMEOUT: Final = 10.0

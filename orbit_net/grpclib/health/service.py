@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 from contextlib import aclosing
+from importlib import import_module
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net import health
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._rpc.server.small_requests import with_small_requests
+from orbit_net.grpclib._forwarding import other_names
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
+from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Mapping
 
+    from grpclib.const import Handler
+
     from orbit_net.grpclib.health.check import CheckBase
-    from orbit_net.proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponse
+    from orbit_net.proto.grpc.health.v1 import HealthCheckResponse
 
 __all__ = ["OVERALL", "Health"]
+__getattr__ = other_names(__name__)
 
 
 class _Overall:
@@ -78,6 +85,40 @@ class Health(GrpcHealthService):
                     yield answer
             finally:
                 await polls.aclose()
+
+    async def Check(self, stream: Any) -> None:  # noqa: N802 - grpclib's name
+        """Handle ``Check`` with grpclib's signature and messages, for a subclass that extends it."""
+        request = await stream.recv_message()
+        await stream.send_message(_as_pb2(await self.check(HealthCheckRequest(service=request.service))))
+
+    async def Watch(self, stream: Any) -> None:  # noqa: N802 - grpclib's name
+        """Handle ``Watch`` with grpclib's signature and messages, for a subclass that extends it."""
+        request = await stream.recv_message()
+        async with aclosing(self.watch(HealthCheckRequest(service=request.service))) as responses:  # type: ignore[type-var]
+            async for response in responses:
+                await stream.send_message(_as_pb2(response))
+
+    def __mapping__(self) -> dict[str, Handler]:
+        """Return the handlers. Only an overridden ``Check`` or ``Watch`` needs google.protobuf."""
+        mapping = super().__mapping__()
+        for name in ("Check", "Watch"):
+            if getattr(type(self), name) is not getattr(Health, name):
+                path, messages = f"/grpc.health.v1.Health/{name}", _messages()
+                handler = mapping[path]._replace(
+                    func=getattr(self, name),
+                    request_type=messages.HealthCheckRequest,
+                    reply_type=messages.HealthCheckResponse,
+                )
+                mapping |= with_small_requests({path: handler})
+        return mapping
+
+
+def _messages() -> Any:
+    return import_module("grpclib.health.v1.health_pb2")
+
+
+def _as_pb2(response: HealthCheckResponse) -> Any:
+    return _messages().HealthCheckResponse(status=int(response.status))
 
 
 def _name_of(service: Any) -> str:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Self
 
 from orbit_net._rpc.server.descriptors import files_of_pool, service_names
+from orbit_net.grpclib._forwarding import other_names
 from orbit_net.reflection import Reflection
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
 __all__ = ["ServerReflection"]
+__getattr__ = other_names(__name__)
 
 
 class ServerReflection(Reflection):

@@ -19,7 +19,7 @@ from orbit_net.proto.grpc.health.v1.services import HealthStub
 pytestmark = [pytest.mark.once, pytest.mark.anyio]
 
 PAGE = Path(__file__).parents[3] / "docs" / "migration" / "grpclib.md"
-OURS = {"handlers", "sockets", "tls"}
+OURS = {"_connecting", "_connection", "_forwarding", "handlers", "sockets", "tls"}
 """Modules that only the others here import."""
 MODULES = sorted(
     module.name.removeprefix("orbit_net.grpclib.")

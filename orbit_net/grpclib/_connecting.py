@@ -1,0 +1,179 @@
+"""Runs a program's overrides of ``__connect__``, ``_create_connection`` and ``_protocol_factory``.
+
+A channel without overrides leaves connecting to the native channel. With one, the program's ``__connect__`` runs in two
+places. Before each call it runs as an interceptor, as in grpclib, so the caller gets its exception. It also runs as the
+native channel's connector, which is the only way for that channel to get a connection. So a reconnect that no call has
+started, as for a retry after GOAWAY, passes the overrides too, and no HTTP/2 is sent before they have returned.
+"""
+# ruff: noqa: SLF001 - the hooks are private names of grpclib's channel
+
+from __future__ import annotations
+
+from copy import copy
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+import grpclib.client
+
+from orbit_net import client
+from orbit_net._base.aio.backend import running_loop
+from orbit_net._rpc.client.connectivity import Connectivity
+from orbit_net._rpc.client.response import error_of, refusal_of
+from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
+from orbit_net.grpclib._connection import Link
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from anyio.abc import ByteStream
+
+    from orbit_net.grpclib.client import Channel
+
+__all__ = ["ACTIVE", "HookedChannel", "asyncio_loop", "check_bases", "checked", "system_error", "wait_connected"]
+
+ACTIVE: Final = (Connectivity.CONNECTING, Connectivity.READY)
+_ON_TRIO: Final = "asyncio code cannot run on trio: connect with super()._create_connection() or proxy=, or use asyncio"
+
+
+class HookedChannel(client.Channel):
+    """A native channel that gets its connections from the overrides of ``owner``, which also do the TLS handshake."""
+
+    def __init__(self, owner: Channel, target: str, **options: Any) -> None:
+        self._adapter = owner
+        self._lock = anyio.Lock()
+        self._is_secure = owner._ssl is not None
+        self._taken: Link | None = None
+        self.link: Link | None = None
+        """The latest connection."""
+        self._offered: list[Link] = []
+        super().__init__(target, connector=self._take_stream, interceptors=[self._before_call], proxy=None, **options)
+
+    @property
+    def secure(self) -> bool:
+        """Whether the channel uses TLS."""
+        return self._is_secure
+
+    async def establish(self) -> Link:
+        """Do what grpclib's ``__connect__`` does: return the connection, after creating it if there is none."""
+        if self.link is None or not self._adapter._connected:
+            async with self._lock:
+                if self.link is None or not self._adapter._connected:
+                    await self._create()
+        assert self.link is not None
+        return self.link
+
+    def track(self, link: Link) -> None:
+        """Close ``link`` at the end of the current attempt, unless the override returns it."""
+        if self._lock.locked():
+            self._offered.append(link)
+
+    async def _create(self) -> None:
+        link = None
+        try:
+            self._check_open()
+            made = await self._adapter._create_connection()
+            self._check_open()
+            link = checked(made, "_create_connection")
+        except (RuntimeError, TypeError) as error:  # how asyncio's functions and futures fail on trio
+            if not hasattr(running_loop(), "create_connection"):
+                error.add_note(_ON_TRIO)
+            raise
+        finally:
+            offered, self._offered = self._offered, []
+            for unused in offered:
+                if unused is not link:
+                    unused.close()
+        if self.link is not None and not self.link.is_closing():  # an override of _connected has given it up
+            self.link.close()
+        self.link = link
+        self.connect_now()  # servers drop a connection that stays silent
+
+    def _check_open(self) -> None:
+        if self.state is Connectivity.SHUTDOWN:
+            raise _closed()
+
+    async def _before_call(self, call: Any, proceed: Callable[[Any], Awaitable[None]]) -> None:
+        try:
+            await self._adapter.__connect__()
+        except OSError as error:
+            cause = error if isinstance(error, NetworkError) else error.__cause__
+            if not isinstance(cause, NetworkError):  # the override's own
+                raise
+            if not call._call.wait_for_ready:
+                raise error_of(refusal_of(cause), cause) from cause
+        await proceed(call)
+
+    async def _take_stream(self) -> ByteStream:
+        if self.link is self._taken:
+            self.link = None
+        self._taken = None
+        made: Any = await self._adapter.__connect__()
+        link = checked(self.link if made is None else made, "__connect__")
+        if link.stream is None or link.is_closing():
+            raise ConnectError("the connection was closed before its first use")
+        self.link = self._taken = link
+        link.in_use = lambda: self._taken is link and self.state in ACTIVE
+        return link.stream
+
+    def _close(self) -> None:
+        super()._close()
+        if self.link is not None and self.link.in_use is None:
+            self.link.close()
+        self.link = None
+
+
+def check_bases(kind: type, ours: type) -> None:
+    """Raise :class:`ConfigurationError` if ``ours`` hides an override in a later base class of ``kind``."""
+    for base in kind.__mro__[kind.__mro__.index(ours) + 1 :]:
+        is_subclass = issubclass(base, grpclib.client.Channel) and base is not grpclib.client.Channel
+        if is_subclass and vars(base).keys() & {"__connect__", "_create_connection", "_protocol_factory"}:
+            raise ConfigurationError(
+                f"{base.__name__} has a connecting override that would be skipped: list it first in {kind.__name__}"
+            )
+
+
+def checked(protocol: Any, hook: str) -> Link:
+    """Return the result of ``hook`` if it is a link. Otherwise close it and raise :class:`ConfigurationError`."""
+    if isinstance(protocol, Link):
+        return protocol
+    if hasattr(protocol, "processor"):
+        protocol.processor.close()
+    raise ConfigurationError(
+        f"cannot connect: {hook}() returned a {type(protocol).__name__}, and orbit_net has its own HTTP/2; "
+        "return the protocol that the inherited _protocol_factory() or _create_connection() makes"
+    )
+
+
+async def wait_connected(channel: client.Channel) -> None:
+    """Make one connection attempt unless the channel is connected, and raise its error."""
+    channel.connect_now()
+    while (state := channel.state) is not Connectivity.READY:
+        if state is Connectivity.SHUTDOWN:
+            raise _closed()
+        if state is not Connectivity.CONNECTING:
+            error = channel.transport.last_error or ConnectError(f"the connection to {channel.target} was closed")
+            raise system_error(error) from error
+        await channel.wait_for_state_change(state)
+
+
+def system_error(error: Exception) -> Exception:
+    """Return a copy of the innermost OSError among the causes of ``error``, which is what grpclib would raise."""
+    found = error
+    cause = error.__cause__
+    while cause is not None:
+        if isinstance(cause, OSError):
+            found = cause
+        cause = cause.__cause__
+    return copy(found)  # the original as its own effect would be a cycle of causes
+
+
+def asyncio_loop() -> Any:
+    """Return the running asyncio loop, for the attribute ``_loop``. Raises :class:`ConfigurationError` on trio."""
+    loop = running_loop()
+    if not hasattr(loop, "create_connection"):
+        raise ConfigurationError(f"there is no _loop, because {_ON_TRIO}")
+    return loop
+
+
+def _closed() -> NetworkError:
+    return NetworkError("the channel is closed")
