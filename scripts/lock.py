@@ -46,3 +46,5 @@ if __name__ == "__main__":
     write("tests/constraints.txt", head, pins, names(pins) - pure)
     web, head = newest("web", alone=True), "# The versions in .venv-web (`make lock`).\n"
     write("tests/web_clients/constraints.txt", head, web, names(web))
+    sdks, head = newest("grpclib-sdks", alone=True), "# The versions in .venv-grpclib (`make lock`).\n"
+    write("tests/grpclib_sdks/constraints.txt", head, sdks, names(sdks))

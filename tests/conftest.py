@@ -17,7 +17,7 @@ from support.seeding import SEED, seed_randomness
 
 CPYTHON = sys.implementation.name == "cpython"
 
-collect_ignore = ["grpcio_sdks", "web_clients"]  # each needs its own environment and network namespace
+collect_ignore = ["grpcio_sdks", "grpclib_sdks", "web_clients"]  # each needs its own environment and network namespace
 pytest_plugins = ["support.skips", "support.tiers"]
 
 settings.register_profile("fixed", derandomize=True, database=None, deadline=None)

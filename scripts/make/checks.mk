@@ -38,8 +38,8 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	tests/cluster/wal/test_files.py $(addprefix tests/rpc/transport/test_,socket_stream.py loss.py tls.py) \
 	-k 'not (600 and trio or every_module)'
 
-.PHONY: test-all slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio conformance \
-	connect-conformance web-clients web-channel windows
+.PHONY: test-all slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio grpclib \
+	conformance connect-conformance web-clients web-channel windows
 
 ## Longer checks (SHORT=1 shortens them as in CI):
 
@@ -48,7 +48,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 # The last targets run alone: they measure CPU time, or hold leases in real time.
 test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.13 and 3.14
 	$(MAKE) -j3 $(SYNC) conformance sim-tx silence
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow upgrade floods interop grpcio python-3.12 python-3.15 \
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow upgrade floods interop grpcio grpclib python-3.12 python-3.15 \
 		python-pypy mutants sim-raft sim-actors pure eager $(call pick,threads,python-3.13 python-3.14 python-3.14t web-clients)
 	$(MAKE) -j2 $(SYNC) windows web-channel grpcio-pure
 	$(MAKE) costs connect-conformance wallets demo
@@ -124,6 +124,9 @@ grpcio: .venv-full/installed .venv-sdks/installed ## test the grpcio adapter wit
 	$(BIN)/python scripts/grpcio_suite
 	@$(call isolated,.venv-sdks/bin/pytest -q tests/grpcio_sdks)
 	$(BIN)/pytest -q $(ADAPTER)
+
+grpclib: .venv-full/installed .venv-grpclib/installed ## run published packages on the grpclib adapter, with grpclib as the control
+	@$(call isolated,$(BIN)/pytest -q tests/grpclib_sdks)
 
 conformance: .venv-full/installed ## run the official protobuf conformance suite
 	$(BIN)/python scripts/conformance

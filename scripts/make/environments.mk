@@ -65,6 +65,17 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	$(PIP) --python .venv-sdks check
 	touch $@
 
+.venv-grpclib/ready: tests/grpclib_sdks/constraints.txt | .venv/ready
+	$(PURE)/python -m venv --clear --without-pip .venv-grpclib
+	$(PIP) --python .venv-grpclib install -q --no-compile --no-deps -r $<
+	touch $@
+
+# The check proves that our requirements can be met beside theirs.
+.venv-grpclib/installed: .venv-grpclib/ready dist/wheel
+	$(PIP) --python .venv-grpclib install -q --no-compile --no-deps --force-reinstall dist/*.whl
+	$(PIP) --python .venv-grpclib check
+	touch $@
+
 .venv-web/ready: tests/web_clients/constraints.txt | .venv/ready
 	$(PURE)/python -m venv --clear --without-pip .venv-web
 	$(PIP) --python .venv-web install -q --no-compile -r $<

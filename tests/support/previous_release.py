@@ -25,7 +25,17 @@ KINDS = ("wrong", "not public", "conflict")
 PRIVATE = re.compile(r"\borbit_net(\.\w+)*(\.| import )_[a-z]")
 OMITTED = tuple(
     f"tests/{name}"
-    for name in ("compat/", "releases/", "docs/", "interop/", "sdks/", "grpcio_sdks/", "system/chaos/", "web_clients/")
+    for name in (
+        "compat/",
+        "releases/",
+        "docs/",
+        "interop/",
+        "sdks/",
+        "grpcio_sdks/",
+        "grpclib_sdks/",
+        "system/chaos/",
+        "web_clients/",
+    )
 )
 """Tests of the release's own files, and folders outside the quick tier, also by their names in 0.4.0."""
 EXAMPLES = (
