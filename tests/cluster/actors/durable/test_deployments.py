@@ -5,6 +5,7 @@ from collections import Counter, OrderedDict, defaultdict
 from copy import copy, deepcopy
 from dataclasses import dataclass, field, make_dataclass, replace
 from decimal import Decimal
+from importlib.metadata import version
 from types import new_class
 from typing import NamedTuple, TypedDict
 
@@ -308,6 +309,9 @@ async def test_actor_state_field_with_a_defaultdict_default_is_reloaded_as_a_def
 
 
 def messages(*, new):
+    if version("betterproto2").startswith("0.9."):
+        pytest.skip("not applicable: betterproto2 0.9 rejects unknown fields of nested messages")
+
     def message(name, fields):
         extra = [("extra_note", str, betterproto2.field(9, betterproto2.TYPE_STRING))] * new
         return make_dataclass(name, fields + extra, bases=(betterproto2.Message,), eq=False, repr=False)
