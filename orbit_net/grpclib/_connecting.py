@@ -1,9 +1,12 @@
 """Runs a program's overrides of ``__connect__``, ``_create_connection`` and ``_protocol_factory``.
 
 A channel without overrides leaves connecting to the native channel. With one, the program's ``__connect__`` runs in two
-places. Before each call it runs as an interceptor, as in grpclib, so the caller gets its exception. It also runs as the
-native channel's connector, which is the only way for that channel to get a connection. So a reconnect that no call has
-started, as for a retry after GOAWAY, passes the overrides too, and no HTTP/2 is sent before they have returned.
+places. Before each call it runs as an interceptor, as in grpclib: in the caller's context, and the caller gets its
+exception. The native channel then takes the connection that this has made.
+
+But a call that has passed the override for one connection can be sent on a later one, as in a retry after GOAWAY. So
+the native channel's connector, its only way to get a connection, runs ``__connect__`` itself while such calls are open,
+or if no connection is waiting. No request is ever sent on a connection that the override has not accepted.
 """
 # ruff: noqa: SLF001 - the hooks are private names of grpclib's channel
 
@@ -32,6 +35,8 @@ if TYPE_CHECKING:
 __all__ = ["ACTIVE", "HookedChannel", "asyncio_loop", "check_bases", "checked", "system_error", "wait_connected"]
 
 ACTIVE: Final = (Connectivity.CONNECTING, Connectivity.READY)
+_CHECKS: Final = 3
+"""Runs of ``__connect__`` for one call. A server that ends each connection at once must not keep it going."""
 _ON_TRIO: Final = "asyncio code cannot run on trio: connect with super()._create_connection() or proxy=, or use asyncio"
 
 
@@ -46,6 +51,8 @@ class HookedChannel(client.Channel):
         self.link: Link | None = None
         """The latest connection."""
         self._offered: list[Link] = []
+        self._accepted: dict[object, Link | None] = {}
+        """The open calls, each with the connection for which it has passed ``__connect__``."""
         super().__init__(target, connector=self._take_stream, interceptors=[self._before_call], proxy=None, **options)
 
     @property
@@ -93,22 +100,38 @@ class HookedChannel(client.Channel):
             raise _closed()
 
     async def _before_call(self, call: Any, proceed: Callable[[Any], Awaitable[None]]) -> None:
+        accepted = None
         try:
-            await self._adapter.__connect__()
+            accepted = await self._accept()
         except OSError as error:
             cause = error if isinstance(error, NetworkError) else error.__cause__
             if not isinstance(cause, NetworkError):  # the override's own
                 raise
             if not call._call.wait_for_ready:
                 raise error_of(refusal_of(cause), cause) from cause
-        await proceed(call)
+        self._accepted[call] = accepted
+        try:
+            await proceed(call)
+        finally:
+            del self._accepted[call]
+
+    async def _accept(self) -> Link | None:
+        """Run ``__connect__`` for a call, and again if another call has replaced the connection meanwhile."""
+        for _ in range(_CHECKS):
+            made = await self._adapter.__connect__()
+            accepted = made if isinstance(made, Link) else self.link
+            if self.link is None or self.link is accepted:
+                return accepted
+        raise ConnectError("the connection was replaced each time before __connect__() returned")
 
     async def _take_stream(self) -> ByteStream:
         if self.link is self._taken:
             self.link = None
         self._taken = None
-        made: Any = await self._adapter.__connect__()
-        link = checked(self.link if made is None else made, "__connect__")
+        link = self.link
+        if link is None or link.is_closing() or any(one is not link for one in self._accepted.values()):
+            made: Any = await self._adapter.__connect__()
+            link = checked(self.link if made is None else made, "__connect__")
         if link.stream is None or link.is_closing():
             raise ConnectError("the connection was closed before its first use")
         self.link = self._taken = link

@@ -5,6 +5,8 @@ import socket
 import ssl
 import sys
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
+from unittest import mock
 
 import anyio
 import grpclib.client
@@ -18,6 +20,7 @@ from orbit_net.grpclib.server import Server
 from orbit_net.grpclib.testing import ChannelFor
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Note
 from support.connect_proxy import proxy
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.anyio]
 
@@ -165,6 +168,44 @@ async def test_override_makes_the_next_connection_after_the_server_has_gone(anyi
                 assert await store(channel) == "secret"
             while channel._connected:
                 await channel._channel.wait_for_state_change(channel._channel.state)
+
+
+async def test_override_runs_in_the_callers_context_and_may_make_a_call_under_its_lock():
+    is_logging_in = ContextVar("is_logging_in")
+    lock, logins = anyio.Lock(), []
+
+    class LoggingIn(Channel):
+        async def __connect__(self):
+            if is_logging_in.get() or logins:
+                return await super().__connect__()
+            async with lock:
+                protocol = await super().__connect__()
+                token = is_logging_in.set(True)
+                logins.append(await store(self, "login", timeout=HANG))
+                is_logging_in.reset(token)
+                return protocol
+
+    is_logging_in.set(False)
+    async with serving() as (_, port), LoggingIn("127.0.0.1", port) as channel:
+        assert (await store(channel), logins) == ("secret", ["login"])
+
+
+async def test_patch_of_a_channel_in_use_leaves_its_open_calls_alone():
+    async with serving() as (vault, port), Channel("127.0.0.1", port) as channel:
+        async with UnaryStreamMethod(channel, "/demo.Vault/Watch", Note, Note).open() as stream:
+            await stream.send_message(Note(), end=True)
+            await vault.returned.wait()
+            with mock.patch.object(channel, "__connect__", mock.AsyncMock(wraps=channel.__connect__)) as spy:
+                assert await store(channel) == "secret"
+            await vault.streams[0].send_trailing_metadata()
+            assert await stream.recv_message() is None
+    assert spy.await_count == 1
+
+
+async def test_channel_for_ignores_a_patch_that_forbids_connecting():
+    with mock.patch.object(Channel, "_create_connection", side_effect=AssertionError):
+        async with ChannelFor([Vault()]) as channel:
+            assert await store(channel) == "secret"
 
 
 async def test_deadline_ends_an_override_that_hangs(unused_port):
