@@ -17,7 +17,7 @@ from __future__ import annotations
 import logging
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, signature
-from types import AsyncGeneratorType, CoroutineType, GeneratorType, MethodType
+from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from orbit_net.errors import ConfigurationError
@@ -152,18 +152,31 @@ def _not_plain(name: str, kind: str) -> str:
 
 def _deferring_kind(function: Any) -> str | None:
     """Describe a function whose call runs none of its body. A decorator is not unwrapped: it may run the body."""
-    while isinstance(function, partial):
+    defined = _definition_of(function)
+    if iscoroutinefunction(defined) or isasyncgenfunction(defined):
+        return "'async def'"
+    return "a generator function" if isgeneratorfunction(defined) else None
+
+
+def _definition_of(function: Any) -> FunctionType | None:
+    """Return the Python function that a call runs, if that is certain.
+
+    Mocks and the proxies of decorators describe another function than the one that runs, even to ``isinstance``.
+    """
+    while type(function) is partial:
         function = function.func
-    for each in (function, type(function).__call__):
-        if iscoroutinefunction(each) or isasyncgenfunction(each):
-            return "'async def'"
-        if isgeneratorfunction(each):
-            return "a generator function"
-    return None
+    if type(function) is MethodType:
+        function = function.__func__
+    if type(function) is not FunctionType:
+        function = getattr(type(function), "__call__", None)  # noqa: B004 - the method itself is needed
+    return function if type(function) is FunctionType else None
 
 
 def _accepts(function: Any, count: int) -> bool:
     """Return whether a function can be called with ``count`` positional arguments. True if that is unknown."""
+    defined = function.__func__ if type(function) is MethodType else function
+    if type(defined) is not FunctionType:
+        return True
     try:
         parameters = signature(function, follow_wrapped=False)
     except (TypeError, ValueError):

@@ -3,6 +3,8 @@
 import logging
 from functools import partial, wraps
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -157,6 +159,24 @@ class AwaitableInterceptor:
 
     def __await__(self):
         return self.pending.__await__()
+
+
+def test_mocks_and_proxies_are_not_judged_by_the_function_that_they_imitate():
+    async def unused(self, injected, index, command): ...
+
+    class Proxy:
+        """Like a decorator made with wrapt."""
+
+        __class__ = type(unused)
+
+        def __getattr__(self, name):
+            return getattr(unused, name)
+
+        def __call__(self, *arguments): ...
+
+    node = NodeId("a")
+    for machine in (create_autospec(KeyValueStore, instance=True), SimpleNamespace(apply=Proxy())):
+        assert RaftConsensus(node, [node], state_machine=machine).node_id == node
 
 
 def test_unusual_objects_that_work_are_accepted(caplog):

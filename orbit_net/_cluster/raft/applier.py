@@ -134,7 +134,8 @@ class Applier:
             command = decode_command(entry.command)
             if self._stepwise is None:
                 result = self._machine.apply(entry.index, command)
-                if type(result) is CoroutineType:
+                # A wrapper may hide an async apply. Any other coroutine is a result, for the proposer to await.
+                if type(result) is CoroutineType and result.__name__ == "apply":
                     raise self._not_applied(entry, result)
                 return result
             steps = self._stepwise(entry.index, command)

@@ -13,6 +13,10 @@ NODE, PEER = NodeId("alder"), NodeId("birch")
 CONFIG = RaftConfig(tick=0.05, heartbeat_interval=0.1, election_timeout=(0.2, 0.4), snapshot_threshold=2)
 
 
+async def apply():
+    """Stands for the method that a wrapper hides."""
+
+
 async def later():
     return None
 
@@ -25,6 +29,8 @@ class Ledger(StateMachine):
 
     def apply(self, index, command):
         if command == UserCommand("defer"):
+            return apply()
+        if command == UserCommand("follow up"):
             return later()
         self.entries.append(command)
         return Task() if command == UserCommand("task") else None
@@ -66,6 +72,13 @@ async def test_apply_that_returns_a_coroutine_fails_its_proposal_and_the_log_can
         await lead(consensus)
         await consensus.read_index()
     assert ledger.entries == [UserCommand("task")]
+
+
+async def test_other_coroutine_is_a_result_for_the_proposer():
+    async with RaftConsensus(NODE, [NODE], state_machine=Ledger()) as consensus:
+        await lead(consensus)
+        applied = await consensus.propose(UserCommand("follow up"))
+        assert await applied.result is None
 
 
 @pytest.mark.parametrize("kind", [Ledger, AsyncRestore])
