@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 _Message = TypeVar("_Message")
 
 _ALL_FIELDS: Final = "*"
+_MAX_DEPTH: Final = 100
+"""No message is nested deeper, and a path of a million names would take seconds."""
 
 
 def apply_mask(
@@ -55,6 +57,8 @@ def apply_mask(
             raise ValueError("the field mask path '*' cannot be combined with other paths")
         paths = [field.name for field in merged.DESCRIPTOR.fields]
     for path in paths:
+        if aip134 and path.count(".") > _MAX_DEPTH:
+            raise ValueError(f"the field mask path {quoted(path)} is nested more than {_MAX_DEPTH} deep")
         # The C extension reads a name only up to a null character.
         if "\0" in path or not field_mask(paths=[path]).IsValidForDescriptor(merged.DESCRIPTOR):
             raise ValueError(f"the field mask path {quoted(path)} names no field of {merged.DESCRIPTOR.full_name}")

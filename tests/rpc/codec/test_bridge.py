@@ -151,7 +151,7 @@ def test_update_of_all_fields_gives_the_source(cls, data):
     assert text(theirs(destination)) == text(theirs(source))
 
 
-@pytest.mark.parametrize("path", ["*", "other", "many.end"])
+@pytest.mark.parametrize("path", ["*", "other", "many.end", pytest.param("inside." * 101 + "end", id="deep")])
 def test_invalid_update_changes_nothing(path):
     destination = theirs(STORED)
     with pytest.raises(ValueError, match="field mask"):
