@@ -41,8 +41,11 @@ dump_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False,
 
 
 def has_json(message_type: Any) -> bool:
-    """Return whether a class has a JSON form: it is a message of a protobuf library that we know."""
-    return _is_compilable(message_type) or foreign_name(message_type) is not None or is_betterproto(message_type)
+    """Return whether a class has a JSON form: it is a message of betterproto2, google.protobuf or protobuf-py.
+
+    betterproto's own JSON drops some fields of a request without an error, so a server does not offer it.
+    """
+    return _is_compilable(message_type) or foreign_name(message_type) is not None
 
 
 class WebJsonCodec:
