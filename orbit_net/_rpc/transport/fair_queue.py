@@ -15,8 +15,8 @@ Waiting pieces run in *rounds*, one in a pass, each with a window of its own. A 
 one, so that a call, which needs several passes, does not meet a round in each.
 
 If other tasks make the passes long, rounds grow, so that input keeps its share of the loop. They do not grow while
-calls wait in the pacer. More input would only lengthen that queue. And the "other" work is then mostly that of the
-calls which the rounds have read, so rounds and passes would lengthen each other until heartbeats come too late.
+many connections wait here and calls wait in the pacer. The "other" work is then mostly that of the calls which the
+rounds have read, so rounds and passes would lengthen each other until heartbeats come too late.
 
 The order is that of weighted fair queueing. A piece's *tag* is the number of bytes that each connection will have had
 processed when it is done, if all get equal shares. The lowest tag goes first. So a small piece overtakes large ones,
@@ -72,6 +72,8 @@ _SHARE_OF_LOOP: Final = 2
 """Seconds of a round for each second that other tasks take from one round to the next."""
 _MAX_ROUND: Final = 0.06
 """The longest window of a round, in seconds. The calls that it reads take up to twice as long to start."""
+_FEW_SOURCES: Final = 8
+"""Waiting sources whose calls cannot make the passes grow far, since each has at most a hundred."""
 _PER_TRY: Final = 0.001
 """Seconds of its window for which a round tries at least one piece. A vain try costs a hundredth of that."""
 
@@ -241,7 +243,8 @@ class FairQueue:
         self._last_rest = others
         if not self._rests:
             share = _SHARE_OF_LOOP * (_REST + 1) * self._others
-            self._round_seconds = BUDGET if self.have_calls_waited else min(max(BUDGET, share), _MAX_ROUND)
+            is_crowded = self.have_calls_waited and len(self._backlogs) > _FEW_SOURCES
+            self._round_seconds = BUDGET if is_crowded else min(max(BUDGET, share), _MAX_ROUND)
             self.have_calls_waited = False
 
     def _begin_round(self) -> None:
