@@ -10,6 +10,7 @@ from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.public import set_module
+from orbit_net._rpc.codec.class_names import distinct_names
 from orbit_net._rpc.codec.meter import current_meter
 from orbit_net._rpc.codec.parsers import report_parser
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError, MessageTypeError
@@ -234,13 +235,6 @@ def _method(owner: Any, name: str) -> Any:
 def _check_type(message: Any, message_type: Any) -> None:
     if not isinstance(message, message_type):
         raise MessageTypeError(*distinct_names(message_type, type(message)))
-
-
-def distinct_names(expected: type, given: type) -> tuple[str, str]:
-    """Return the names of two classes for an error: with their modules, if they have the same name."""
-    if expected.__name__ != given.__name__:
-        return expected.__name__, given.__name__
-    return f"{expected.__module__}.{expected.__qualname__}", f"{given.__module__}.{given.__qualname__}"
 
 
 def content_type_of(codec: AnyCodec) -> bytes:

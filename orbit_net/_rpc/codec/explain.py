@@ -9,7 +9,7 @@ import math
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.codec import distinct_names
+from orbit_net._rpc.codec.class_names import distinct_names
 from orbit_net._rpc.codec.fields import FIXED, LARGEST_FLOAT, RANGES, VARINT, fields_of
 from orbit_net._rpc.codec.meter import report
 from orbit_net._rpc.codec.runtime import Broken, boolean, budget, prefix, sequence, skip, varints, write

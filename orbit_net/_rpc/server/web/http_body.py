@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.codec import distinct_names
+from orbit_net._rpc.codec.class_names import distinct_names
 from orbit_net._rpc.codec.fields import fields_of, is_compilable
 from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.server.web.cookies import escape

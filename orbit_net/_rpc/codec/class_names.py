@@ -1,0 +1,8 @@
+"""Names message classes in errors."""
+
+
+def distinct_names(expected: type, given: type) -> tuple[str, str]:
+    """Return the names of two classes for an error: with their modules, if they have the same name."""
+    if expected.__name__ != given.__name__:
+        return expected.__name__, given.__name__
+    return f"{expected.__module__}.{expected.__qualname__}", f"{given.__module__}.{given.__qualname__}"
