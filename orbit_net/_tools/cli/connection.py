@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.metadata import Deadline
 
-from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
 from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig, WebProtocol
@@ -22,6 +21,7 @@ from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.net import split_scheme
 
 if TYPE_CHECKING:
+    from orbit_net._cluster.silence import PeerKind
     from orbit_net.net import Credentials
 
 
@@ -86,7 +86,7 @@ class ConnectionOptions:
             raise CommandError(f"the header {name!r} is binary, and {value!r} is not base64", 2) from None
 
 
-def open_channel(target: str, options: ConnectionOptions, *, peer: PeerKind | None = None, **more: Any) -> Channel:
+def open_channel(target: str, options: ConnectionOptions, *, peer: "PeerKind | None" = None, **more: Any) -> Channel:
     """Return an unopened channel to ``target``. ``more`` is passed to :class:`Channel`.
 
     With ``peer`` it notices silence as the cluster's own connections do. An unknown server might reject the pings.
@@ -105,6 +105,8 @@ def open_channel(target: str, options: ConnectionOptions, *, peer: PeerKind | No
         authority=options.authority,
     )
     if peer is not None:
+        from orbit_net._cluster.silence import noticing_silence  # noqa: PLC0415 - a health check must start quickly
+
         settings = noticing_silence(settings, peer)
     protocol: Any = options.protocol
     if protocol != "grpc":  # server reflection is bidirectional
