@@ -52,6 +52,10 @@ def test_commands_of_the_codegen_page_work_in_order(run, tmp_path):
     assert {name: text for name, text in _written(tmp_path / "generated").items() if name in written} == written
 
 
+def test_documented_proto_that_imports_orbits_needs_no_include_path(run):
+    assert run("orbit-net gen --out generated depot").count("orbit") == 0
+
+
 def test_documented_makefile_rule_generates_code_and_prunes_that_of_a_deleted_proto(run, tmp_path):
     extra = tmp_path / "protos" / "extra.proto"
     extra.write_text('syntax = "proto3"; package extra; message Extra {}', "utf-8")

@@ -48,7 +48,7 @@ def compare_folder(peer, root, *others):
 @pytest.mark.parametrize(("folder", "at_least"), [("protos", 20), ("tests", 10), ("docs", 1)])
 def test_repository_protos_compile_to_the_same_descriptors_as_with_protoc(peer, folder, at_least, monkeypatch):
     monkeypatch.setitem(sys.modules, "protovalidate", None)  # the same inputs for both: protoc cannot import from it
-    assert compare_folder(peer, ROOT / folder, SITE) >= at_least
+    assert compare_folder(peer, ROOT / folder, SITE, ROOT / "protos") >= at_least
 
 
 def test_installed_protos_compile_to_the_same_descriptors_as_with_protoc(peer):
