@@ -1,6 +1,8 @@
 """Deterministic simulation of actor nodes with their links, leases and directory."""
 
+import gc
 import re
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
@@ -43,12 +45,22 @@ def test_actor_simulation_is_deterministic_across_processes():
     )
 
 
+@contextmanager
+def collector_paused():
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
+
+
 @pytest.mark.slow
 def test_actor_simulation_does_not_depend_on_the_suites_seed(monkeypatch):
-    """``make sim-actors`` replays a failure without that seed."""
+    """``make sim-actors`` replays a failure without that seed, and whenever the garbage collector runs."""
     first = simulate(9, 8).world
     seed_randomness(monkeypatch, "another test")
-    second = simulate(9, 8).world
+    with collector_paused():
+        second = simulate(9, 8).world
     assert (first.turns, first.story(400)) == (second.turns, second.story(400))
 
 
