@@ -106,7 +106,8 @@ class LeaseService(Guarded, LeaseBase):
             return LeaseKeepAliveResponse(header=self._header(), id=request.id, ttl=seconds)
 
         async def there(channel: Channel, options: CallOptions) -> LeaseKeepAliveResponse:
-            answers = [answer async for answer in LeaseStub(channel).lease_keep_alive([request], **options)]
+            async with LeaseStub(channel).lease_keep_alive([request], **options) as stream:
+                answers = [answer async for answer in stream]
             if not answers:
                 raise GRPCError(*TIMED_OUT)
             return answers[0]
