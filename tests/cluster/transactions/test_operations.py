@@ -1,14 +1,113 @@
-"""A participant's operations run once each, and a forgotten ``return`` is told from a deletion."""
+"""A participant that forgets to return its state votes no, and one that deletes it on purpose votes yes."""
 
 from types import SimpleNamespace
 
 import pytest
 
 from orbit_net._cluster.transactions.core.operations import state_after
-from orbit_net.errors import InvocationFailed
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.errors import ConfigurationError, InvocationFailed, StorageError
+from orbit_net.model import AddressableReference, NodeId, StringKey
+from orbit_net.proto.orbit.shared import MessageProto
+from orbit_net.transactions import (
+    Behaviour,
+    Commit,
+    DurableParticipants,
+    GrpcTransactionMessageSender,
+    MemoryVoteLog,
+    ParticipantConfig,
+    ParticipantCore,
+    TransactionId,
+    TransactionOperation,
+)
+
+NODE = NodeId("a")
+ANN = AddressableReference("Account", StringKey("ann"))
 
 
-class Box:
+class Misspelt(Behaviour):
+    def initial(self, actor):
+        return {"balance": 100}
+
+
+class Account(Misspelt):
+    def apply(self, state, operation):
+        match operation.operation_type:
+            case "close":
+                return None
+            case "open":
+                return {"balance": 0}
+            case "credit":
+                state["balance"] += 30
+                return state
+            case "debit":  # as if it had no return
+                state["balance"] -= 30
+        return None
+
+
+def operations(*names):
+    return [TransactionOperation(f"op-{number}", ANN, name) for number, name in enumerate(names)]
+
+
+def outcome(behaviour, *names):
+    """Return the vote on a transaction as text, and the state after an order to commit it."""
+    core = ParticipantCore(NODE, ParticipantConfig(), {"Account": behaviour})
+    identity = TransactionId.new(NODE)
+    [sent] = core.prepare(ANN, identity, operations(*names), 0.0).after
+    core.commit(ANN, identity, 0.0)
+    return str(sent.message.vote), core.state(ANN)
+
+
+@pytest.mark.parametrize("names", [["debit"], ["credit", "debit"], ["debit", "open"], ["close", "open", "debit"]])
+def test_apply_that_changes_its_state_and_returns_nothing_votes_no(names):
+    vote, state = outcome(Account(), *names)
+    assert "it must return the state" in vote
+    assert state == {"balance": 100}
+
+
+@pytest.mark.parametrize(
+    ("names", "state"),
+    [(["close"], None), (["credit", "close"], None), (["close", "close"], None), (["close", "open"], {"balance": 0})],
+)
+def test_deleting_the_state_on_purpose_commits(names, state):
+    assert outcome(Account(), *names) == ("YES", state)
+
+
+def test_empty_apply_inherited_from_the_protocol_votes_no():
+    vote, state = outcome(Misspelt(), "credit")
+    assert "Misspelt lacks apply" in vote
+    assert state == {"balance": 100}
+
+
+@pytest.mark.anyio
+async def test_log_whose_write_returns_a_coroutine_gives_no_vote(caplog):
+    async def later():
+        return None
+
+    class Deferring(MemoryVoteLog):
+        def write(self, records):
+            return later()
+
+    async with DurableParticipants(NODE, log=Deferring()) as participants:
+        participants.register("Account", Account())
+        with pytest.raises(StorageError):
+            await participants.find(ANN).prepare(TransactionId.new(NODE), operations("credit"), 5.0)
+    assert "write() returned a coroutine" in caplog.text
+
+
+@pytest.mark.anyio
+async def test_sender_names_the_argument_of_the_wrong_type():
+    commit = Commit(TransactionId.new(NODE))
+    async with GrpcTransactionMessageSender(NODE, StaticNodeResolver([])) as sender:
+        with pytest.raises(ConfigurationError, match="not a protobuf message"):
+            await sender.send_message(ANN, MessageProto(), node=NODE)
+        with pytest.raises(ConfigurationError, match="must be an AddressableReference"):
+            await sender.send_message("ann", commit)
+        with pytest.raises(ConfigurationError, match="a list of AddressableReference"):
+            await sender.broadcast_message(ANN, commit)
+
+
+class Counting:
     def __init__(self):
         self.calls = 0
 
@@ -22,19 +121,19 @@ class Box:
         return state if operation.kind == "remove" else None
 
 
-def operations(*kinds):
+def operations_of(*kinds):
     data = {"set": lambda: {"a": 1, "b": 2}}
     return [SimpleNamespace(kind=kind, data=data.get(kind, lambda: "a")()) for kind in kinds]
 
 
 @pytest.mark.parametrize("kinds", [["delete"], ["set", "remove", "delete"], ["set", "delete"] * 400])
 def test_deletion_succeeds_and_each_operation_runs_once(kinds):
-    box = Box()
-    assert state_after(box, '{"a":0}', operations(*kinds)) is None
+    box = Counting()
+    assert state_after(box, '{"a":0}', operations_of(*kinds)) is None
     assert box.calls == len(kinds)
 
 
 @pytest.mark.parametrize("kinds", [["forget"], ["set", "forget"], ["forget", "set"]])
 def test_change_without_a_return_fails(kinds):
     with pytest.raises(InvocationFailed, match="must return the state"):
-        state_after(Box(), '{"a":0}', operations(*kinds))
+        state_after(Counting(), '{"a":0}', operations_of(*kinds))
