@@ -163,10 +163,8 @@ def _definition_of(function: Any) -> FunctionType | None:
 
     Mocks and the proxies of decorators describe another function than the one that runs, even to ``isinstance``.
     """
-    while type(function) is partial:
-        function = function.func
-    if type(function) is MethodType:
-        function = function.__func__
+    while type(function) in (partial, MethodType):  # since Python 3.14, a partial in a class is bound too
+        function = function.func if type(function) is partial else function.__func__
     if type(function) is not FunctionType:
         function = getattr(type(function), "__call__", None)  # noqa: B004 - the method itself is needed
     return function if type(function) is FunctionType else None
