@@ -68,6 +68,8 @@ class Cancellation:
     def throw(self, *error: Any) -> Any:
         """Raise an exception inside the handler, and run it for one step."""
         cancelled = asyncio_module().CancelledError
+        if error[0] is cancelled and len(error) > 1 and type(error[1]) is cancelled:  # PyPy passes three arguments
+            error = (error[1],)
         if type(error[0]) is cancelled:
             # from_thread.check_cancelled() names the scope. If it did not, the next await would be cancelled too.
             if (self._first and self._delivered) or f"{id(self._outer):x}" in str(error[0]):
