@@ -1,4 +1,4 @@
-"""What ``Channel._create_connection`` returns: a connected byte stream, in the shape of grpclib's protocol object.
+"""A connected byte stream with the interface of grpclib's protocol object: the result of ``_create_connection``.
 
 Programs reach into that object to check the server's certificate, to see whether it is still connected and to close
 it. Those parts are offered here. HTTP/2 starts only when the native channel takes :attr:`Link.stream`.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import anyio
 from grpclib.exceptions import GRPCError
@@ -28,15 +28,15 @@ class Handlers:
     def __init__(self, cleanup: float) -> None:
         self._cleanup = cleanup
         self._running: dict[ServerStream[Any, Any], None] = {}
-        self._admitted: WeakSet[Any] = WeakSet()
-        self._admit: Callable[[], None] | None = None
+        self._admitted: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
+        """The result of ``_admit`` for each connection."""
+        self._admit: Callable[[], object] | None = None
         """Called before the first handler of each connection. If it raises, the call fails."""
 
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         """Run the handler of a call."""
         if self._admit is not None and (connection := call._stream.connection) not in self._admitted:  # noqa: SLF001
-            self._admit()
-            self._admitted.add(connection)
+            self._admitted[connection] = self._admit()
         call._runner.cleanup_timeout = self._cleanup  # noqa: SLF001
         self._running[call] = None
         try:

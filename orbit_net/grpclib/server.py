@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import grpclib.server
+from grpclib.protocol import H2Protocol
 
 from orbit_net import server
 from orbit_net.errors import ConfigurationError
@@ -42,22 +43,31 @@ _ABSENT: Final = {
     "_codec": "keep the codec that you pass to the constructor",
     "_status_details_codec": "keep the codec that you pass to the constructor",
     "_h2_config": "orbit_net has its own HTTP/2; pass config to the constructor",
-    "_handlers": "orbit_net.channelz lists the connections",
     "_server_closed_fut": "await wait_closed()",
 }
 """The state of grpclib's server that has no counterpart, and what to use instead."""
+_PROTOCOL_STATE: Final = frozenset({"handler", "config", "h2_config", "connection", "processor"})
+"""The instance attributes of grpclib's protocol."""
 
 
 class _Admitted:
-    """The result of ``Server._protocol_factory``. It has no attributes, so that code that would change it fails."""
+    """The result of ``Server._protocol_factory``: a token for one connection.
 
-    __slots__ = ()
+    A program may keep its own attributes on it. Those of grpclib's protocol can be neither read nor set, because a
+    replacement such as a check in ``connection_made`` would never run.
+    """
 
     def __getattr__(self, name: str) -> Any:
-        raise AttributeError(f"orbit_net's server has no protocol with {name!r}: use start() and RecvRequest listeners")
+        raise _no_protocol(name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if hasattr(H2Protocol, name) or name in _PROTOCOL_STATE:
+            raise _no_protocol(name)
+        super().__setattr__(name, value)
 
 
-_ADMITTED: Final = _Admitted()
+def _no_protocol(name: str) -> AttributeError:
+    return AttributeError(f"orbit_net's server has no protocol with {name!r}: use start() and RecvRequest listeners")
 
 
 class Server(grpclib.server.Server):
@@ -106,6 +116,7 @@ class Server(grpclib.server.Server):
         self._running = running
         self._server: Any = None
         self.__dispatch__ = made.__dispatch__
+        self.__admitting: set[_Admitted] = set()  # the tokens that the running override has got
 
     @cached_property
     def _loop(self) -> Any:  # type: ignore[override]
@@ -113,18 +124,34 @@ class Server(grpclib.server.Server):
 
     def _protocol_factory(self) -> Any:
         """Return a token that admits a connection. An override runs before each connection's first handler."""
-        return _ADMITTED
+        token = _Admitted()
+        self.__admitting.add(token)
+        return token
 
-    def __admit(self) -> None:
-        if self._protocol_factory() is not _ADMITTED:
+    def __admit(self) -> _Admitted:
+        try:
+            token = self._protocol_factory()
+        finally:
+            self.__admitting.clear()
+        if not isinstance(token, _Admitted):
             raise ConfigurationError(
                 "orbit_net has its own HTTP/2, so _protocol_factory() must return what the inherited method returns; "
                 "check clients in a RecvRequest listener"
             )
+        return token
+
+    def __connections(self) -> frozenset[object]:
+        """Return one object for each open connection, for programs that count grpclib's ``_handlers``."""
+        if self._running._admit is None:  # noqa: SLF001 - not public
+            return frozenset(self._served.connections)
+        admitted = self._running._admitted  # noqa: SLF001
+        return frozenset({*self.__admitting, *(token for each, token in admitted.items() if not each.closed)})
 
     if not TYPE_CHECKING:  # type checkers would accept any name
 
         def __getattr__(self, name: str) -> Any:
+            if name == "_handlers":  # not a property, since a subclass may have an attribute of this name
+                return self.__connections()
             remedy = f": {_ABSENT[name]}" if name in _ABSENT else ""
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{remedy}")
 

@@ -331,6 +331,25 @@ async def test_servers_protocol_factory_runs_once_for_each_connection_and_can_re
     assert len(vault.streams) == 2
 
 
+async def test_servers_protocol_factory_can_annotate_its_protocol_and_count_connections():
+    counts = []
+
+    class Tracking(Server):
+        def _protocol_factory(self):
+            before = len(self._handlers)
+            protocol = super()._protocol_factory()
+            protocol.number = len(self._handlers)
+            counts.append((before, protocol.number))
+            with pytest.raises(AttributeError, match="no protocol with 'connection_made'"):
+                protocol.connection_made = print
+            return protocol
+
+    async with serving(Tracking) as (_, port), Channel(port=port) as first, Channel(port=port) as second:
+        await store(first)
+        await store(second)
+    assert counts == [(0, 1), (1, 2)]
+
+
 @pytest.mark.parametrize("ending", ["exit", "reset", "client"])
 async def test_stream_marked_as_cancelled_outlives_its_handler_until_either_side_ends_it(ending):
     vault = Vault()
