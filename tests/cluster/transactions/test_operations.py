@@ -35,6 +35,8 @@ class Account(Misspelt):
         match operation.operation_type:
             case "close":
                 return None
+            case "wipe":
+                state.clear()
             case "open":
                 return {"balance": 0}
             case "credit":
@@ -67,7 +69,13 @@ def test_apply_that_changes_its_state_and_returns_nothing_votes_no(names):
 
 @pytest.mark.parametrize(
     ("names", "state"),
-    [(["close"], None), (["credit", "close"], None), (["close", "close"], None), (["close", "open"], {"balance": 0})],
+    [
+        (["close"], None),
+        (["wipe"], None),
+        (["credit", "close"], None),
+        (["close", "close"], None),
+        (["close", "open"], {"balance": 0}),
+    ],
 )
 def test_deleting_the_state_on_purpose_commits(names, state):
     assert outcome(Account(), *names) == ("YES", state)
@@ -136,4 +144,4 @@ def test_deletion_succeeds_and_each_operation_runs_once(kinds):
 @pytest.mark.parametrize("kinds", [["forget"], ["set", "forget"], ["forget", "set"]])
 def test_change_without_a_return_fails(kinds):
     with pytest.raises(InvocationFailed, match="must return the state"):
-        state_after(Counting(), '{"a":0}', operations_of(*kinds))
+        state_after(Counting(), '{"a":0,"b":0}', operations_of(*kinds))

@@ -2,7 +2,7 @@
 
 None is a valid state, with which a behaviour deletes an actor's data. It is also the result of a function without
 ``return``. The evidence for the latter is that ``apply`` has changed its argument: that has no other purpose than to
-keep the change.
+keep the change. Emptying the argument is the exception, since it may be part of a deletion, and leaves no data to lose.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def state_after(behaviour: Behaviour, text: str, operations: Sequence[Transactio
             raise InvocationFailed(f"{type(behaviour).__name__} lacks apply(state, operation)")
         if not position:
             before = repr(read_json(text))
-        if before and repr(argument) != before:
+        if before and repr(argument) != before and argument not in ({}, []):
             raise InvocationFailed(
                 "apply() changed its state in place and returned None; it must return the state. "
                 "To delete the state, return None without changing it"
