@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from contextlib import aclosing, asynccontextmanager
-from pathlib import Path
-from types import ModuleType
 
 import anyio
 import betterproto2.grpclib.grpclib_client
@@ -770,21 +769,62 @@ async def test_betterproto_message_with_none_is_sent_in_binary_and_json(relay):
             assert await stub.say(relay.Note(text="a", number=None)) == relay.Reply(text="A")
 
 
-async def test_fork_works_on_asyncio_and_is_reported_once_on_trio(relay, monkeypatch, caplog, anyio_backend_name):
-    # A second copy of the library's module, as in a fork or a package that vendors it.
-    library = sys.modules[relay.RelayStub.__mro__[1].__module__]
-    fork = ModuleType("fork.grpc.grpclib_client")
-    fork.__package__ = library.__package__
-    exec(Path(library.__file__).read_text("utf-8"), vars(fork))
-    monkeypatch.setitem(sys.modules, fork.__name__, fork)
-    compat._find_forks.cache_clear()  # an earlier case had as many modules
-    compat._warn_of_fork.cache_clear()
-    for _ in range(2):
-        async with serving(relay) as (server, channel, _):
-            if anyio_backend_name == "asyncio":
-                [path] = [path for path in server._handlers if path.endswith("/Chat")]
-                replies = fork.ServiceStub(channel)._stream_stream(
-                    path, [relay.Note(text="a")], relay.Note, relay.Reply
-                )
-                assert [reply.text async for reply in replies] == ["a"]
-    assert caplog.text.count("the stubs of fork.grpc.grpclib_client") == (anyio_backend_name == "trio")
+FORK = """
+import sys, types, anyio, logging
+from pathlib import Path
+import betterproto2.grpclib.grpclib_client as library
+from grpclib.const import Cardinality, Handler
+from orbit_net.client import Channel
+from orbit_net.proto.orbit.shared import NodeIdProto as Note
+from orbit_net.server import Server
+
+# A second copy of the library's module, as in a fork or a package that vendors it.
+fork = sys.modules["fork.grpc.grpclib_client"] = types.ModuleType("fork.grpc.grpclib_client")
+exec(Path(library.__file__).read_text("utf-8"), vars(fork))
+logging.basicConfig(stream=sys.stdout, format="warning: %(message)s")
+
+class Echo:
+    def __mapping__(self):
+        return {"/demo.Echo/Chat": Handler(self.chat, Cardinality.STREAM_STREAM, Note, Note)}
+
+    async def chat(self, stream):
+        async for note in stream:
+            await stream.send_message(note)
+
+async def by_hand(channel):
+    async with channel.request("/demo.Echo/Chat", Cardinality.STREAM_STREAM, Note, Note) as call:
+        await call.send_request()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(lambda: call.send_message(Note(key="own"), end=True))
+            print([reply.key async for reply in call])
+
+async def main():
+    async with Server([Echo()]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        for _ in range(2):
+            async with Channel(target) as channel:
+                await by_hand(channel)
+                replies = fork.ServiceStub(channel)._stream_stream("/demo.Echo/Chat", [Note(key="a")], Note, Note)
+                try:
+                    print([reply.key async for reply in replies])
+                except Exception as error:
+                    print(f"failed: {type(error).__name__}: {error}")
+
+anyio.run(main, backend=sys.argv[1])
+"""
+
+
+@pytest.mark.slow
+def test_fork_works_on_asyncio_and_fails_clearly_on_trio(anyio_backend_name):
+    # In its own process, because the stub leaves an asyncio loop with pending tasks behind.
+    command = [sys.executable, "-c", FORK, anyio_backend_name]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True, timeout=HANG).stdout.splitlines()
+    if anyio_backend_name == "asyncio":
+        assert lines == ["['own']", "['a']"] * 2
+        return
+    reason = "the stubs of fork.grpc.grpclib_client send the requests"
+    # Since Python 3.14, asyncio itself refuses to create the task.
+    failure = f"failed: ConfigurationError: {reason}" if sys.version_info < (3, 14) else "failed: RuntimeError"
+    expected = [f"warning: {reason}", "['own']", failure, "['own']", failure]
+    assert all(map(str.startswith, lines, expected)), lines
+    assert len([line for line in lines if reason in line or "RuntimeError" in line]) == 3

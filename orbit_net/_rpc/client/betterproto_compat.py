@@ -9,20 +9,17 @@
   by the garbage collector.
 
 Stubs on other libraries' channels keep the original behavior. Forks and vendored copies are not patched, since they may
-have changed these methods. On trio they get a warning.
+have changed these methods. See :mod:`orbit_net._rpc.client.betterproto_forks`.
 """
 
 from __future__ import annotations
 
-import logging
 import sys
 from contextlib import suppress
-from functools import cache, lru_cache, partial, wraps
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Self
 
 from grpclib.const import Cardinality
-
-from orbit_net._base.aio.backend import current_backend
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -31,10 +28,7 @@ if TYPE_CHECKING:
 
 
 _MODULES = ("betterproto2.grpclib.grpclib_client", "betterproto.grpc.grpclib_client")
-_FORK_SUFFIXES = (".grpclib.grpclib_client", ".grpc.grpclib_client")
 _MARK = "__orbit_net__"
-
-_log = logging.getLogger("orbit_net.client")
 
 
 class CallMaker:
@@ -55,29 +49,6 @@ def install() -> None:
         if module is not None and not hasattr(getattr(module.ServiceStub, "_stream_stream", None), _MARK):
             with suppress(AttributeError):  # a version with other methods keeps them
                 _replace(module.ServiceStub)
-
-
-def warn_of_forks() -> None:
-    """On trio, log once for each imported fork of betterproto that its bidirectional calls cannot work."""
-    if current_backend().asyncio_task is None:
-        _find_forks(len(sys.modules))
-
-
-@lru_cache(maxsize=1)
-def _find_forks(_module_count: int) -> None:
-    """The argument limits the search to once after each import."""
-    for name, module in sys.modules.copy().items():
-        if name.endswith(_FORK_SUFFIXES) and name not in _MODULES and hasattr(module, "asyncio"):
-            _warn_of_fork(name)
-
-
-@cache
-def _warn_of_fork(module: str) -> None:
-    _log.warning(
-        "the stubs of %s send the requests of a bidirectional call from an asyncio task, so on trio such a call waits "
-        "until its deadline: run on asyncio, or generate the stubs with orbit-net gen",
-        module,
-    )
 
 
 def _replace(stub: Any) -> None:

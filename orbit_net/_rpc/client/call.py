@@ -17,6 +17,7 @@ from multidict import MultiDict
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.on_drop import OnDrop
 from orbit_net._base.public import set_module
+from orbit_net._rpc.client.betterproto_forks import stranded_sender_error
 from orbit_net._rpc.client.interceptors import Interception
 from orbit_net._rpc.client.lifecycle import DELIVERED, Finalizer
 from orbit_net._rpc.client.request_sender import RequestSender
@@ -563,6 +564,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             stream.watch(waiter)
 
     def __aiter__(self) -> Self:
+        if self._client_streaming and self._requested and not self._sent and (error := stranded_sender_error()):
+            self._call.abort(error)
         self._call.note_iteration()
         return self
 

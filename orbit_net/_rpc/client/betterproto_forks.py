@@ -1,0 +1,77 @@
+"""Detects bidirectional calls from the stubs of a betterproto fork, which cannot work on trio.
+
+Such a stub sends its requests from ``asyncio.ensure_future(self._send_messages(...))``, and then iterates over the
+replies. On trio, the new task belongs to an asyncio loop that is not running. No request is sent, and the call would
+wait until its deadline.
+
+The stub's class is not patched, since a fork may have changed it. Instead, the task itself is the evidence. The stub
+does not yield between creating the task and starting to iterate, and it cancels the task when the iteration fails. So
+a sender that has neither started nor been cancelled belongs to the call whose iteration is starting.
+
+That depends on the name of the stub's method. A fork that has renamed it still gets a warning when a channel opens.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from functools import cache, lru_cache
+from inspect import CORO_CREATED, getcoroutinestate
+from types import CoroutineType
+from typing import Final
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net.errors import ConfigurationError
+
+_SUFFIXES: Final = (".grpclib.grpclib_client", ".grpc.grpclib_client")
+_ORIGINALS: Final = ("betterproto2.grpclib.grpclib_client", "betterproto.grpc.grpclib_client")
+"""The modules that :mod:`orbit_net._rpc.client.betterproto_compat` makes work."""
+_REASON: Final = "send the requests of a bidirectional call from an asyncio task, which does not run on trio"
+_REMEDY: Final = "run on asyncio, or generate the stubs with orbit-net gen"
+
+_log: Final = logging.getLogger("orbit_net.client")
+
+
+def warn_of_forks() -> None:
+    """On trio, log once for each imported fork of betterproto that its bidirectional calls cannot work."""
+    for module in _forks_on_trio():
+        _warn_of(module)
+
+
+def stranded_sender_error() -> ConfigurationError | None:
+    """Return an error if a fork's stub has just left its requests to an asyncio task that will not run."""
+    forks = _forks_on_trio()
+    if not forks:
+        return None
+    asyncio = sys.modules["asyncio"]  # the fork has imported it
+    try:
+        loop = asyncio.get_event_loop()
+    except (RuntimeError, DeprecationWarning):  # this thread has no loop, so it has no task either
+        return None
+    if loop.is_running():  # trio is its guest
+        return None
+    for task in asyncio.all_tasks(loop):
+        sender = task.get_coro()
+        is_sender = isinstance(sender, CoroutineType) and sender.__name__ == "_send_messages"
+        if is_sender and not task.cancelling() and getcoroutinestate(sender) == CORO_CREATED:
+            return ConfigurationError(f"the stubs of {' or '.join(forks)} {_REASON}: {_REMEDY}")
+    return None
+
+
+def _forks_on_trio() -> tuple[str, ...]:
+    return _find_forks(len(sys.modules)) if current_backend().asyncio_task is None else ()
+
+
+@lru_cache(maxsize=1)
+def _find_forks(_module_count: int) -> tuple[str, ...]:
+    """The argument limits the search to once after each import."""
+    return tuple(
+        name
+        for name, module in sys.modules.copy().items()
+        if name.endswith(_SUFFIXES) and name not in _ORIGINALS and hasattr(module, "asyncio")
+    )
+
+
+@cache
+def _warn_of(module: str) -> None:
+    _log.warning("the stubs of %s %s: %s", module, _REASON, _REMEDY)
