@@ -136,7 +136,10 @@ class Applier:
                 result = self._machine.apply(entry.index, command)
                 # A wrapper may hide an async apply. Any other coroutine is a result, for the proposer to await.
                 if type(result) is CoroutineType and result.__name__ == "apply":
-                    raise self._not_applied(entry, result)
+                    error = self._not_applied(entry, result)
+                    if entry.membership is None:  # a change of members takes effect without the state machine
+                        raise error
+                    return None
                 return result
             steps = self._stepwise(entry.index, command)
         try:

@@ -30,7 +30,7 @@ from orbit_net._cluster.raft.notifications import EventNotifier, StateChangePubl
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
-from orbit_net._cluster.raft.state_machine import NoStateMachine, check_state_machine
+from orbit_net._cluster.raft.state_machine import NoStateMachine, why_unusable
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
@@ -112,8 +112,8 @@ class RaftConsensus(Openable):
         security: Mutual authentication of the nodes. The transport and the server use it too.
 
     Raises:
-        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``, or the state machine or the storage
-            cannot work, for example because ``apply`` or ``persist`` is ``async def``.
+        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``, or the storage cannot work, for
+            example because ``persist`` is ``async def``.
 
     Example::
 
@@ -141,8 +141,7 @@ class RaftConsensus(Openable):
     ) -> None:
         _check_members(node_id, cluster_nodes)
         configuration("config", config, RaftConfig)
-        if state_machine is not None:
-            check_state_machine(state_machine)
+        self._cannot_apply = None if state_machine is None else why_unusable(state_machine)
         if storage is not None:
             check_storage(storage)
         self.node_id = node_id
@@ -257,12 +256,15 @@ class RaftConsensus(Openable):
                 majority persists its log (Orbit-RS nodes do not).
             OutcomeUnknown: ``timeout`` (default ``proposal_timeout``) expired, or the node stopped meanwhile.
             RaftError: The node had already stopped.
-            ConfigurationError: The node was not started.
+            ConfigurationError: The node was not started, or its state machine cannot work, for example because
+                ``apply`` is ``async def``. The command was not appended.
         """
         if isinstance(command, NodeJoin):
             return Applied(await self.add_node(command.node_id, command.address, timeout=timeout), None)
         if isinstance(command, NodeLeave):
             return Applied(await self.remove_node(command.node_id, timeout=timeout), None)
+        if self._cannot_apply is not None:
+            raise ConfigurationError(self._cannot_apply)
         driver = self._here()
         return Applied(*await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command))))
 

@@ -160,6 +160,10 @@ class GrpcRaftTransport(Openable):
                 "this Raft transport is already in use by another RaftConsensus; create one transport for each"
             )
         self._join(getattr(receiver, "recognition", None))
+        # Only a warning: a cluster of one node sends nothing, and works with any transport.
+        if (owner := getattr(receiver, "node_id", self.node_id)) != self.node_id:
+            text = "the Raft transport of %s was created for %s; pass each node's own ID to its GrpcRaftTransport"
+            _log.warning(text, owner, self.node_id)
         async with AsyncExitStack() as stack:
             # If the user has opened the transport, the user also closes it.
             if self._calls is None:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeGuard, runtime_checkable
 
 from orbit_net._base.contracts import Method, implements
 from orbit_net._base.public import set_module
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._cluster.raft.commands import RaftCommand
     from orbit_net.model import NodeId
+
+_log: Final = logging.getLogger("orbit_net.raft")
 
 
 @set_module("orbit_net.raft")
@@ -75,10 +79,18 @@ _METHODS: Final = (
 )
 
 
-def check_state_machine(machine: object) -> None:
-    """Raise :class:`ConfigurationError` if ``machine`` could not apply commands."""
+def why_unusable(machine: object) -> str | None:
+    """Return why ``machine`` could not apply commands, if that is certain, and log it.
+
+    It is not an error yet: a cluster that only elects a leader never needs ``apply``.
+    """
     methods = _METHODS[:1] if is_incremental(machine) else _METHODS
-    implements("state_machine", machine, "a StateMachine, such as KeyValueStore()", methods)
+    try:
+        implements("state_machine", machine, "a StateMachine, such as KeyValueStore()", methods)
+    except ConfigurationError as error:
+        _log.warning("this Raft node will reject every proposal: %s", error)
+        return str(error)
+    return None
 
 
 def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:

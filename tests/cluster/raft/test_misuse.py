@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net.errors import OutcomeUnknown, RaftError, StorageError
+from orbit_net.errors import ConfigurationError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig, RaftConsensus, StateMachine, UserCommand
 
@@ -72,6 +72,57 @@ async def test_apply_that_returns_a_coroutine_fails_its_proposal_and_the_log_can
         await lead(consensus)
         await consensus.read_index()
     assert ledger.entries == [UserCommand("task")]
+
+
+class Asynchronous(Ledger):
+    async def apply(self, index, command): ...
+
+
+class Generating(Ledger):
+    def apply(self, index, command):
+        yield
+
+
+class Misspelt(StateMachine):
+    def aply(self, index, command): ...
+
+
+class WithoutIndex(Ledger):
+    def apply(self, command): ...
+
+
+@pytest.mark.parametrize(
+    ("machine", "reason"),
+    [
+        (Asynchronous(), "Asynchronous.apply is 'async def'"),
+        (Generating(), "is a generator function"),
+        (Misspelt(), r"lacks apply\(index, command\)"),
+        (WithoutIndex(), "has the wrong parameters"),
+        (Ledger, "pass an instance"),
+        ("folder", "str, which lacks"),
+    ],
+)
+async def test_unusable_state_machine_elects_a_leader_but_rejects_proposals(machine, reason, caplog):
+    async with RaftConsensus(NODE, [NODE], state_machine=machine) as consensus:
+        assert "will reject every proposal" in caplog.text
+        await lead(consensus)
+        index = await consensus.read_index()
+        with pytest.raises(ConfigurationError, match=reason):
+            await consensus.propose(UserCommand(1))
+        assert await consensus.read_index() == index
+
+
+async def test_members_can_be_changed_although_apply_is_async():
+    async with RaftConsensus(NODE, [NODE], state_machine=Asynchronous()) as consensus:
+        await lead(consensus)
+        index = await consensus.read_index()
+        assert await consensus.add_node(PEER, "unix:absent", learner=True) > index
+
+
+async def test_transport_of_another_node_is_reported(caplog):
+    async with RaftConsensus(NODE, [NODE]) as consensus:
+        await consensus.start(GrpcRaftTransport(PEER, {}))
+    assert "the Raft transport of default:alder was created for default:birch" in caplog.text
 
 
 async def test_other_coroutine_is_a_result_for_the_proposer():
