@@ -10,10 +10,21 @@ import pytest
 
 from orbit_net.actors import ActorNode
 from orbit_net.client import CallCredentials, Channel, ConnectionPool, ServiceConfig, TransportConfig
+from orbit_net.codec import Codec, JsonCodec
 from orbit_net.directory import EtcdClient, StaticNodeResolver
 from orbit_net.errors import ConfigurationError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, CallLogging, ConcurrencyLimit
-from orbit_net.model import AddressableReference, KeyConverter, NodeCapabilities, NodeId, StringKey
+from orbit_net.model import (
+    AddressableReference,
+    AddressableReferenceConverter,
+    KeyConverter,
+    NodeCapabilities,
+    NodeId,
+    NodeIdConverter,
+    StringKey,
+    TimestampConverter,
+)
+from orbit_net.proto.orbit.shared import NodeIdProto
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
 from orbit_net.raft import (
     GrpcRaftTransport,
@@ -22,7 +33,6 @@ from orbit_net.raft import (
     RaftConsensus,
     RaftEventHandler,
     RaftService,
-    StateMachine,
 )
 from orbit_net.security import ClusterSecurity
 from orbit_net.server import Server
@@ -101,7 +111,7 @@ def register(behaviour):
 
 INTERFACES = {
     # name: (a class that works, how to pass it, plain methods that are always needed, and those that may not be)
-    "state_machine": (Machine, lambda it: raft(state_machine=it), ["apply"], ["snapshot", "restore"]),
+    "state_machine": (Machine, lambda it: raft(state_machine=it), [], ["snapshot", "restore"]),
     "storage": (MemoryStorage, lambda it: raft(storage=it), ["load", "persist"], ["compact", "close"]),
     "handler": (RaftEventHandler, lambda it: raft(handlers=[it]), [], []),
     "behaviour": (Account, register, ["apply"], ["initial"]),
@@ -113,7 +123,8 @@ INTERFACES = {
 }
 
 
-@pytest.mark.parametrize("name", INTERFACES)
+# A state machine is rejected by the first proposal: see tests/cluster/raft/test_misuse.py.
+@pytest.mark.parametrize("name", [name for name in INTERFACES if name != "state_machine"])
 def test_object_that_cannot_work_is_rejected_when_it_is_passed(name):
     kind, give, needed, _ = INTERFACES[name]
     with pytest.raises(ConfigurationError, match=rf"pass an instance: {kind.__name__}\("):
@@ -161,7 +172,7 @@ class AwaitableInterceptor:
         return self.pending.__await__()
 
 
-def test_mocks_and_proxies_are_not_judged_by_the_function_that_they_imitate():
+def test_mocks_and_proxies_are_not_judged_by_the_function_that_they_imitate(caplog):
     async def unused(self, injected, index, command): ...
 
     class Proxy:
@@ -177,6 +188,7 @@ def test_mocks_and_proxies_are_not_judged_by_the_function_that_they_imitate():
     node = NodeId("a")
     for machine in (create_autospec(KeyValueStore, instance=True), SimpleNamespace(apply=Proxy())):
         assert RaftConsensus(node, [node], state_machine=machine).node_id == node
+    assert not caplog.records
 
 
 def test_unusual_objects_that_work_are_accepted(caplog):
@@ -191,7 +203,6 @@ def test_unusual_objects_that_work_are_accepted(caplog):
 
 
 MISTAKES = [
-    (lambda: raft(state_machine=made(StateMachine, aply=plain)), r"lacks apply\(index, command\)"),
     (lambda: raft(storage="folder"), r"DurableStorage\(folder\)"),
     (lambda: raft(handlers=RaftEventHandler()), "a list of RaftEventHandler"),
     (lambda: raft(config=TransportConfig()), "must be a RaftConfig"),
@@ -217,6 +228,16 @@ MISTAKES = [
     (lambda: ConnectionPool(interceptors=[BearerAuthentication(coroutine)]), "pass it to a Server"),
     (lambda: HealthServiceStub(ConnectionPool()), r"await pool\.get_connection"),
     (lambda: KeyConverter.to_proto("ann"), "a StringKey"),
+    (lambda: NodeIdConverter.to_proto("a"), "node_id is 'a'; it must be a NodeId"),
+    (lambda: TimestampConverter.to_proto(1.5), "must be a datetime"),
+    (lambda: TimestampConverter.from_proto(1.5), "must be a Timestamp"),
+    (lambda: KeyConverter.from_proto(ANN.key), "must be a KeyProto"),
+    (lambda: NodeIdConverter.from_proto("a"), "must be a NodeIdProto"),
+    (lambda: AddressableReferenceConverter.to_proto("Account/ann"), "must be an AddressableReference"),
+    (lambda: AddressableReferenceConverter.from_proto(None), "must be an AddressableReferenceProto"),
+    (lambda: AddressableReference(Account, ANN.key), "the type's name, such as 'Account'"),
+    (lambda: transactions(votes=MemoryLog()), "the other kind of log; it must be a VoteLog"),
+    (lambda: transactions(log=MemoryVoteLog()), "the other kind of log; it must be a DecisionLog"),
     (lambda: NodeId(1), "must be a str"),
 ]
 
@@ -225,6 +246,12 @@ MISTAKES = [
 def test_error_names_the_remedy(mistake, remedy):
     with pytest.raises(ConfigurationError, match=remedy):
         mistake()
+
+
+def test_message_class_in_place_of_an_instance_is_named():
+    for codec in (Codec(), JsonCodec()):
+        with pytest.raises(TypeError, match="an instance of NodeIdProto, not the class NodeIdProto"):
+            codec.encode(NodeIdProto, NodeIdProto)
 
 
 def test_single_string_is_a_list_of_one():

@@ -223,6 +223,6 @@ class Prover:
         outcome = outcome_of(stream.trailers, stream.headers)
         if outcome.status is Status.UNIMPLEMENTED:
             text = "does not check the secret of the cluster: its server needs security.service among its services"
-            return ConnectError(f"{connection.peer} {text}")
+            return SecretMismatch(f"{connection.peer} {text}")
         kind = SecretMismatch if outcome.status is Status.PERMISSION_DENIED else ConnectError
         return kind(f"{connection.peer} rejected this node: {outcome.message}")

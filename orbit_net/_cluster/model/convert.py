@@ -3,6 +3,9 @@
 Each has ``to_proto`` and its inverse ``from_proto``. For a missing or invalid field, ``from_proto`` raises
 :class:`~orbit_net.errors.DecodeError`, whose message starts with the field's path, such as
 ``NodeInfoProto.lease.expires_at``.
+
+An argument of the wrong type is recognised by a missing attribute and not by its class, since a project may pass
+messages that it has generated from its own copy of the protos.
 """
 
 from __future__ import annotations
@@ -86,6 +89,8 @@ class TimestampConverter:
     @staticmethod
     def to_proto(moment: datetime) -> Timestamp:
         """Encode a datetime. Raises :class:`EncodeError` if it has no time zone."""
+        if not hasattr(moment, "utcoffset"):
+            raise invalid_argument("moment", moment, "a datetime with a time zone")
         if moment.utcoffset() is None:
             raise EncodeError(f"cannot encode {moment!r}: it has no time zone")
         since = moment - _EPOCH
@@ -94,6 +99,8 @@ class TimestampConverter:
     @staticmethod
     def from_proto(message: Timestamp) -> datetime:
         """Decode a timestamp as UTC. Seconds or nanos out of range are an error."""
+        if not hasattr(message, "nanos"):
+            raise invalid_argument("message", message, "a Timestamp")
         if not 0 <= message.nanos <= 999_999_999:
             raise DecodeError(f"Timestamp.nanos: it is {message.nanos}; it must be from 0 to 999999999")
         if not _FIRST_SECOND <= message.seconds <= _LAST_SECOND:
@@ -129,6 +136,8 @@ class KeyConverter:
     @staticmethod
     def from_proto(message: KeyProto) -> Key:
         """Decode an actor key."""
+        if not hasattr(message, "string_key"):
+            raise invalid_argument("message", message, "a KeyProto")
         if message.string_key is not None:
             _limit("KeyProto.string_key", message.string_key, MAX_KEY)
             return StringKey(message.string_key)
@@ -148,11 +157,15 @@ class NodeIdConverter:
     @staticmethod
     def to_proto(node_id: NodeId) -> NodeIdProto:
         """Encode a node ID."""
+        if not hasattr(node_id, "namespace"):
+            raise invalid_argument("node_id", node_id, "a NodeId")
         return NodeIdProto(key=node_id.key, namespace=node_id.namespace)
 
     @staticmethod
     def from_proto(message: NodeIdProto) -> NodeId:
         """Decode a node ID."""
+        if not hasattr(message, "namespace"):
+            raise invalid_argument("message", message, "a NodeIdProto")
         field = "NodeIdProto.key" if not message.key else "NodeIdProto"
         return built(field, lambda: _node_id(message.key, message.namespace))
 
@@ -170,12 +183,16 @@ class AddressableReferenceConverter:
     @staticmethod
     def to_proto(reference: AddressableReference) -> AddressableReferenceProto:
         """Encode an actor reference."""
+        if not hasattr(reference, "addressable_type"):
+            raise invalid_argument("reference", reference, "an AddressableReference")
         key = KeyConverter.to_proto(reference.key)
         return AddressableReferenceProto(addressable_type=reference.addressable_type, key=key)
 
     @staticmethod
     def from_proto(message: AddressableReferenceProto) -> AddressableReference:
         """Decode an actor reference."""
+        if not hasattr(message, "addressable_type"):
+            raise invalid_argument("message", message, "an AddressableReferenceProto")
         key = required("AddressableReferenceProto.key", KeyConverter.from_proto, message.key)
         # In proto3, an omitted string arrives as an empty one.
         if not message.addressable_type:

@@ -25,6 +25,9 @@ class AddressableReference(Hashed):
     def __post_init__(self) -> None:
         if not self.addressable_type:
             raise ConfigurationError("an actor reference needs a type that is not empty")
+        given: object = self.addressable_type
+        if isinstance(given, type):
+            raise ConfigurationError(f"a reference takes the type's name, such as {given.__name__!r}, not a class")
         if not isinstance(self.key, (StringKey, Int32Key, Int64Key, NoKey)):
             raise ConfigurationError(
                 f"the key of {self.addressable_type} is {self.key!r}; it must be a Key, such as StringKey(text)"

@@ -38,8 +38,9 @@ from orbit_net._cluster.transactions.core.messages import (
 from orbit_net._cluster.transactions.core.read import reading
 from orbit_net._cluster.transactions.core.records import stored_decisions
 from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._cluster.transactions.disk import DiskVoteLog
 from orbit_net._cluster.transactions.journal import check_log
-from orbit_net._cluster.transactions.log import MemoryLog
+from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
 from orbit_net._cluster.transactions.transaction_id import TransactionId
 from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
@@ -359,7 +360,7 @@ class TransactionCoordinator(Openable):
         self.node_id = node_id
         configuration("config", config, TransactionConfig)
         if log is not None:
-            check_log(log, "a DecisionLog, such as DiskLog(folder)")
+            check_log(log, "a DecisionLog, such as DiskLog(folder)", (DiskVoteLog, MemoryVoteLog))
         self.config = config or TransactionConfig()
         self._core = CoordinatorCore(node_id, self.config)
         self._sender = sender

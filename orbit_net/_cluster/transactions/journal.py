@@ -15,7 +15,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.contracts import Method, completed, implements
 from orbit_net._base.validation import shown
-from orbit_net.errors import StorageError
+from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -61,8 +61,13 @@ _METHODS: Final = (
 )
 
 
-def check_log(log: object, expected: str) -> None:
-    """Raise :class:`ConfigurationError` if ``log`` could not store records."""
+def check_log(log: object, expected: str, other_kind: tuple[type, ...]) -> None:
+    """Raise :class:`ConfigurationError` if ``log`` could not store records.
+
+    Decision logs and vote logs have the same methods, so ``other_kind`` names the classes that do not fit.
+    """
+    if isinstance(log, other_kind):
+        raise ConfigurationError(f"{type(log).__name__} is the other kind of log; it must be {expected}")
     implements("log", log, expected, _METHODS)
 
 

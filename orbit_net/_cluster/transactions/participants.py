@@ -30,8 +30,9 @@ from orbit_net._cluster.transactions.core.messages import (
 )
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._cluster.transactions.disk import DiskLog
 from orbit_net._cluster.transactions.journal import check_log
-from orbit_net._cluster.transactions.log import MemoryVoteLog
+from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import (
@@ -208,7 +209,7 @@ class DurableParticipants(Openable):
         self.node_id = node_id
         configuration("config", config, ParticipantConfig)
         if log is not None:
-            check_log(log, "a VoteLog, such as DiskVoteLog(folder)")
+            check_log(log, "a VoteLog, such as DiskVoteLog(folder)", (DiskLog, MemoryLog))
         self.config = config or ParticipantConfig()
         self._behaviours: dict[str, Behaviour] = {}
         self._core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed)

@@ -6,3 +6,10 @@ def distinct_names(expected: type, given: type) -> tuple[str, str]:
     if expected.__name__ != given.__name__:
         return expected.__name__, given.__name__
     return f"{expected.__module__}.{expected.__qualname__}", f"{given.__module__}.{given.__qualname__}"
+
+
+def mismatch(expected: type, message: object) -> tuple[str, str]:
+    """Describe the expected class and the value that is no instance of it, for a ``MessageTypeError``."""
+    if isinstance(message, type):
+        return f"an instance of {expected.__name__}", f"the class {message.__name__}"
+    return distinct_names(expected, type(message))

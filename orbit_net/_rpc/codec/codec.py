@@ -10,7 +10,7 @@ from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.codec.class_names import distinct_names
+from orbit_net._rpc.codec.class_names import mismatch
 from orbit_net._rpc.codec.meter import current_meter
 from orbit_net._rpc.codec.parsers import report_parser
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError, MessageTypeError
@@ -234,7 +234,7 @@ def _method(owner: Any, name: str) -> Any:
 
 def _check_type(message: Any, message_type: Any) -> None:
     if not isinstance(message, message_type):
-        raise MessageTypeError(*distinct_names(message_type, type(message)))
+        raise MessageTypeError(*mismatch(message_type, message))
 
 
 def content_type_of(codec: AnyCodec) -> bytes:

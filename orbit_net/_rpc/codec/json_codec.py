@@ -13,7 +13,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
 from orbit_net._rpc.codec.betterproto_messages import is_betterproto, own_to_dict
-from orbit_net._rpc.codec.class_names import distinct_names
+from orbit_net._rpc.codec.class_names import mismatch
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
@@ -81,7 +81,7 @@ class WebJsonCodec:
     def to_value(self, message: Any, message_type: Any) -> Any:
         """Return the JSON of ``message`` as Python values. Raises :class:`EncodeError`."""
         if not isinstance(message, message_type):
-            raise MessageTypeError(*distinct_names(message_type, type(message)))
+            raise MessageTypeError(*mismatch(message_type, message))
         cls = type(message)
         write = self._writers.get(cls)
         if write is None:

@@ -92,7 +92,7 @@ class Probe:
         self.peer = peer
         self.target = target
         self.due = -inf
-        """When the next check starts; infinite while one runs."""
+        """The start time of the next check, or infinity while a check runs."""
         self.responds = False
         """Whether the last query got a response, over a new or an established connection."""
         self.report: ReachReportProto | None = None

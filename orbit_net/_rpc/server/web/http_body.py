@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.class_names import distinct_names
+from orbit_net._rpc.codec.class_names import mismatch
 from orbit_net._rpc.codec.fields import fields_of, is_compilable
 from orbit_net._rpc.codec.json_codec import dump_json
 from orbit_net._rpc.server.web.cookies import escape
@@ -58,7 +58,7 @@ class HttpBodyCodec:
         if not is_download(self._binding):
             return self._rest.encode(message, message_type)
         if not isinstance(message, message_type):
-            raise MessageTypeError(*distinct_names(message_type, type(message)))
+            raise MessageTypeError(*mismatch(message_type, message))
         if (body := _part(message, self._binding.response_body)) is None:
             return b""
         if not (isinstance(body.data, (bytes, bytearray, memoryview)) and isinstance(body.content_type, str)):
