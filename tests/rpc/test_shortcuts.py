@@ -10,6 +10,7 @@ import pytest
 from grpclib import GRPCError
 
 from orbit_net._base.aio.backend import resume_now
+from orbit_net._rpc.client.response import outcome_of
 from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2.header_block import HeaderBlock
 from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderEncoder, HeaderTemplate, list_size
@@ -26,6 +27,7 @@ from support.web import Notes, web_client
 pytestmark = pytest.mark.anyio
 
 variable = ContextVar("variable", default="unset")
+REQUEST = [(b":method", b"POST"), (b":path", b"/test.Echo/Unary"), (b"content-type", b"application/grpc")]
 
 
 def test_cached_header_blocks_equal_freshly_parsed_ones():
@@ -42,6 +44,7 @@ def test_cached_header_blocks_equal_freshly_parsed_ones():
         b"grpc-encoding": [b"gzip", b"none"],
         b"user-agent": [b"one", b"two"],
         b"key-bin": [b"YQ", b"!!"],
+        b"x-request-id": [b"1", b"2", b"33"],
     }
     values, shared = {name: options[0] for name, options in choices.items()}, 0
     for _ in range(600):
@@ -58,6 +61,32 @@ def test_cached_header_blocks_equal_freshly_parsed_ones():
         if cached.parsed.rejection is None:
             assert metadata_of(cached) == metadata_of(plain)
     assert shared > 100
+
+
+@pytest.mark.parametrize(
+    ("parse", "fields"),
+    [
+        (lambda block: read_request(block, Echo().__mapping__(), ServerSettings()), REQUEST),
+        (outcome_of, [(b"grpc-status", b"5")]),
+        (outcome_of, [(b":status", b"200")]),
+    ],
+    ids=["request", "trailers", "response that is not gRPC"],
+)
+def test_parsed_block_is_not_shared_if_a_header_differs_that_its_parser_reads(parse, fields):
+    read = set()
+
+    class Watched(HeaderBlock):
+        def get(self, name):
+            read.add(name)
+            return super().get(name)
+
+    parse(Watched(fields, list_size(fields)))
+    assert len(read) > 1
+    for name in read:
+        block = HeaderBlock([(name, b"1")], 0)
+        block.parsed = "of the old value"
+        changed = block.having([(0, (name, b"2"))])
+        assert changed is None or changed.parsed is None, name
 
 
 async def test_changing_metadata_does_not_affect_later_calls_with_the_same_headers():

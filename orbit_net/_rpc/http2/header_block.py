@@ -22,8 +22,10 @@ _UNUSUAL: Final = _FORBIDDEN | {b"", b"content-length"}
 _DECISIVE: Final = frozenset({b"te", b"content-length", b"grpc-status", b"grpc-encoding"})
 """Names whose values affect how the whole list is interpreted."""
 
-_PER_CALL: Final = frozenset({b"grpc-timeout", b"traceparent", b"tracestate"})
-"""Names whose values vary per call and do not affect the parsed request."""
+_PARSED: Final = frozenset(
+    {b"content-type", b"user-agent", b"grpc-accept-encoding", b"grpc-previous-rpc-attempts", b"grpc-message"}
+)
+"""Names whose values ``HeaderBlock.parsed`` may depend on, besides the decisive ones and binary metadata."""
 
 _TOKEN: Final = b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz"
 _UNSAFE: Final = b"\0\r\n"
@@ -40,8 +42,8 @@ class HeaderBlock:
 
     Equal blocks are one object while the HPACK table is unchanged, so results are cached here. ``valid_as`` is the
     position that the block was validated for: whether it opens, and whether it ends, its direction of a stream.
-    ``parsed`` and ``metadata`` belong to the layer above. Blocks that differ only in timeout and trace context share
-    ``parsed``.
+    ``parsed`` and ``metadata`` belong to the layer above. Blocks that differ only in a valid timeout and in text
+    metadata share ``parsed``.
     """
 
     __slots__ = (
@@ -153,7 +155,8 @@ class HeaderBlock:
             if first is not None:
                 first[name] = value
             size += len(value) - len(old_value)
-            lasting = lasting and name in _PER_CALL
+            if name in _PARSED or name[-4:] == b"-bin":
+                lasting = False
         other = HeaderBlock.__new__(HeaderBlock)
         other.size = size
         other.fault = self.fault

@@ -20,6 +20,7 @@ from hpack.huffman_table import decode_huffman
 from hpack.table import HeaderTable
 
 from orbit_net._rpc.http2.header_block import Field, HeaderBlock
+from orbit_net._rpc.http2.similar_blocks import ReferenceBlock
 from orbit_net.errors import RemoteProtocolError
 
 if TYPE_CHECKING:
@@ -178,8 +179,6 @@ _SMALL: Final = 512
 """Blocks up to this size are cached by content. Of larger ones, only the last per method is kept."""
 _METHOD: Final = 4
 """The length of the block prefix that distinguishes methods whose pseudo-headers are indexed."""
-_CHANGES: Final = 8
-"""The most fields in which a block may differ from the previous one and still be decoded incrementally."""
 
 # Values that must never be entered into a table, ours or a proxy's (RFC 7541 §7.1.3).
 _MAX_TEMPLATES: Final = 2_048
@@ -281,7 +280,7 @@ class HeaderDecoder:
     def __init__(self, max_list_size: int) -> None:
         self._reader = FieldReader(max_list_size, MAX_TABLE_SIZE)
         self._known: dict[bytes, HeaderBlock] = {}
-        self._last: dict[bytes, tuple[bytes, list[int], HeaderBlock]] = {}
+        self._last: dict[bytes, ReferenceBlock] = {}
         self._room = _CACHE_BYTES
         self._similar = b""
 
@@ -321,7 +320,7 @@ class HeaderDecoder:
         if len(block) <= _SMALL:
             self._known[block] = decoded
         if decoded.fault is None:
-            self._last[block[:_METHOD]] = block, self._reader.ends, decoded
+            self._last[block[:_METHOD]] = ReferenceBlock(block, self._reader.ends, decoded)
 
     def _clear_cache(self) -> None:
         self._known.clear()
@@ -329,52 +328,12 @@ class HeaderDecoder:
         self._room = _CACHE_BYTES
 
     def _find_similar(self, block: bytes) -> HeaderBlock | None:
-        """Return a list that differs from the last one of its method in a few values; only those are read.
-
-        Such are a request id, or the ``grpc-timeout`` of calls that inherit their deadline:
-
-            ┌ pseudo headers ┬ 00 0C grpc-timeout 05 9873m ┬ te, content-type, …, metadata ┬ 00 0C x-request-id … ┐
-            └─ the same bytes ┴─────── read ───────────────┴───────── the same bytes ──────┴──────── read ────────┘
-
-        Both blocks are looked at from the beginning of a field on, so that equal bytes mean equal fields while the
-        table is unchanged.
-        """
+        """Return the list of a block that differs from the last one of its method in only a few values."""
         last = self._last.get(block[:_METHOD])
         if last is None:
             return None
-        old, ends, decoded = last
-        before = len(decoded.pseudo)
-        changes: list[tuple[int, Field]] = []
-        number = start = at = 0
-        while old[at:] != block[start:]:
-            number = _first_difference(old, at, ends, number, block, start)
-            if number == len(ends) or number < before or len(changes) == _CHANGES:
-                return None
-            start += (ends[number - 1] if number else 0) - at
-            # Only unindexed literals with a new name may differ.
-            if start >= len(block) or block[start] & 0xEF:
-                return None
-            field, start = self._reader.literal(block, start)
-            changes.append((number - before, field))
-            at = ends[number]
-            number += 1
-        found = decoded.having(changes) if changes else decoded
+        found = last.decode(block, self._reader.literal)
         return None if found is None or found.size > self._reader.max_list_size else found
-
-
-def _first_difference(old: bytes, at: int, ends: list[int], number: int, block: bytes, start: int) -> int:
-    """Return the index of the first field of ``old``, from ``number`` on, that differs in ``block``.
-
-    Field ``number`` starts at offset ``at`` in ``old`` and at ``start`` in ``block``.
-    """
-    low, high = number, len(ends)
-    while low < high:
-        middle = (low + high) // 2
-        if block.startswith(old[at : ends[middle]], start):
-            low = middle + 1
-        else:
-            high = middle
-    return low
 
 
 def _mark(table: HeaderTable) -> tuple[int, Field | None, int]:

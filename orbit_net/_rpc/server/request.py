@@ -43,7 +43,7 @@ class RequestHead:
 
     ``encoding`` is the request's compression, ``accepts`` are the encodings that the client can read, and
     ``compression`` is the server's default if the client accepts it. Timeout and metadata are kept elsewhere, so that
-    requests which differ only in their timeout or trace context share one instance.
+    requests which differ only in their timeout or text metadata share one instance.
     """
 
     path: str

@@ -191,7 +191,7 @@ def test_header_block_cache_is_bounded():
     for number in range(10_000):
         ours.decode(raw.block([("x", str(number)), ("grpc-timeout", f"{number % 7 + 1}S")]))
         ours.decode(raw.block([(f"x-{number % 50}", f"{number:04}" * 200)]))
-        kept = [*ours._known, *(old for old, _, _ in ours._last.values())]
+        kept = [*ours._known, *(last.encoded for last in ours._last.values())]
         assert sum(map(len, kept)) < 100_000
     assert ours._known
 
@@ -224,7 +224,7 @@ def test_header_blocks_differing_only_in_timeout_share_the_parsed_request():
         assert other.get(b"grpc-timeout") == value
 
 
-def test_header_blocks_differing_only_in_traceparent_share_the_parsed_request():
+def test_header_blocks_differing_only_in_text_metadata_share_the_parsed_request():
     encoder, ours, mine = HeaderEncoder(), HeaderDecoder(2**16), template(1)
     for number in range(1, 9):
         field = (b"traceparent", b"00-%032x-%016x-00" % (number, number))
@@ -235,7 +235,7 @@ def test_header_blocks_differing_only_in_traceparent_share_the_parsed_request():
         assert (block.get(b"traceparent"), block.get(b"x-last")) == (field[1], b"1")
         assert fields_of(block)[-1] == field
         block.parsed, block.metadata = "concluded", "of this one"
-    assert ours.decode(encoder.encode(mine, [(b"x-last", b"2"), field])).parsed is None
+    assert ours.decode(encoder.encode(mine, [(b"x-last", b"2"), field])).parsed == "concluded"
 
 
 def test_header_block_with_a_malformed_grpc_timeout_does_not_poison_the_parse_cache():
@@ -273,8 +273,8 @@ def test_incremental_header_decoding_rereads_only_changed_fields(monkeypatch):
             assert getattr(block, name) == getattr(wanted, name), name
         assert block.size == list_size(fields_of(block))
         assert block.get(b"x-59") == extra[59][1]
-        assert block.parsed is None or block.parsed == fields_of(block)
-        block.parsed = fields_of(block)
+        assert block.parsed is None or block.parsed == (block.pseudo, block.size)
+        block.parsed = block.pseudo, block.size
     assert len(read) < 20
 
 
