@@ -64,6 +64,7 @@ class TaskOwner(Openable):
         "_spawn",
         "_stopping",
         "_tasks",
+        "_unstarted",
         "context",
     )
 
@@ -76,7 +77,9 @@ class TaskOwner(Openable):
         self._parent: TaskOwner | None = None
         self._opened = self._running = self._stopping = self._cancelled_by_loop = False
         self._escaped: BaseException | None = None
-        self._tasks: dict[anyio.CancelScope, object] = {}
+        self._tasks: dict[anyio.CancelScope, Any] = {}
+        self._unstarted: dict[anyio.CancelScope, Callable[[object], None]] = {}
+        """On asyncio, the done callback of each task that has yet to run its first step."""
         self._ended = Signal()
         self._spawn: Callable[..., object] = _closed
         self._background_close: anyio.CancelScope | None = None
@@ -115,6 +118,7 @@ class TaskOwner(Openable):
             self._running, self._block, self._background_close, self._spawn = False, None, None, _closed
             self._parent = None
             self._tasks.clear()
+            self._unstarted.clear()
         elif home.is_elsewhere() and (self._running or self._tasks):
             raise opened_elsewhere(self._kind)
 
@@ -171,12 +175,16 @@ class TaskOwner(Openable):
         started = self._tasks[scope] = self._spawn(self._run, scope, task, args, name=name)
         if hasattr(started, "add_done_callback"):
             # At shutdown asyncio cancels tasks that have not started, without running their finally blocks.
-            started.add_done_callback(partial(self._never_ran, scope, fallback, args))
+            never_ran = self._unstarted[scope] = partial(self._never_ran, scope, fallback, args)
+            started.add_done_callback(never_ran)
         return scope
 
     async def _run(
         self, scope: anyio.CancelScope, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]
     ) -> None:
+        if self._unstarted:
+            # Hot path: the event loop would schedule and run the callback of each task, at 3 % of a small call.
+            self._tasks[scope].remove_done_callback(self._unstarted.pop(scope))
         detach_from_root()
         task_scope.set(scope)
         try:
@@ -193,11 +201,11 @@ class TaskOwner(Openable):
     def _never_ran(
         self, scope: anyio.CancelScope, fallback: Callable[..., object] | None, args: tuple[Any, ...], _: object
     ) -> None:
-        if scope in self._tasks:
-            self._cancelled_by_loop = self._cancelled_by_loop or self._running
-            self._note_end(scope)
-            if fallback is not None:
-                fallback(*args)
+        del self._unstarted[scope]
+        self._cancelled_by_loop = self._cancelled_by_loop or self._running
+        self._note_end(scope)
+        if fallback is not None:
+            fallback(*args)
 
     def _note_end(self, scope: anyio.CancelScope) -> None:
         del self._tasks[scope]

@@ -108,8 +108,25 @@ class Work(Steps):
             self._charge(clock(), has_ended)
 
     def _charge(self, now: float, has_ended: bool) -> None:
+        """Charge the step that has just run to the pacer."""
         pacer = self._pacer
         began, self.began = self.began, inf
+        seconds = now - began
+        if has_ended and self._is_paced and self._booked is None:  # most calls have a single step
+            self._is_paced = False
+            pacer.allowance -= seconds
+        else:
+            self._track(began, now, has_ended)
+        pacer.spent += seconds
+        if pacer.spent > BUSY and not pacer.is_counting:
+            pacer.count_passes()
+        if seconds > _BLOCKING:
+            self.blocked += seconds
+            pacer.report_blocking(self._name, seconds)
+
+    def _track(self, began: float, now: float, has_ended: bool) -> None:
+        """Update the booking and the lag of a call that has several steps."""
+        pacer = self._pacer
         seconds = now - began
         if self._is_paced:
             self._is_paced = False
@@ -127,12 +144,6 @@ class Work(Steps):
             has_returned = isinstance(sys.exception(), StopIteration)
             self._settle(0.0 if has_returned else None)
         self._ended = now
-        pacer.spent += seconds
-        if pacer.spent > BUSY and not pacer.is_counting:
-            pacer.count_passes()
-        if seconds > _BLOCKING:
-            self.blocked += seconds
-            pacer.report_blocking(self._name, seconds)
 
     def _note_step(self, seconds: float) -> None:
         """Settle the booking at the first step that computes after an await."""

@@ -66,6 +66,17 @@ async def test_constant_metadata_adds_about_two_function_calls_per_entry():
     assert much - little < 2.5 * len(MUCH)
 
 
+@pytest.mark.slow
+@pytest.mark.cpython
+async def test_request_id_adds_few_function_calls_to_an_rpc():
+    """The server reads only that value, at the position that it knows, and does not parse the request again."""
+    async with in_memory() as (_, _, stub):
+        same = await functions(stub, metadata={"x-request-id": "00000000"})
+        other = await functions(stub, metadata=lambda number: {"x-request-id": f"{number:08}"})
+    print(same, other)
+    assert other - same < 8
+
+
 async def passing(call, proceed):
     await proceed(call)
 
