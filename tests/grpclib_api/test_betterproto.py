@@ -822,7 +822,7 @@ def test_fork_works_on_asyncio_and_fails_clearly_on_trio(anyio_backend_name):
     if anyio_backend_name == "asyncio":
         assert lines == ["['own']", "['a']"] * 2
         return
-    reason = "the stubs of fork.grpc.grpclib_client send the requests"
+    reason = "the stubs of fork.grpc.grpclib_client cannot make bidirectional calls"
     # Since Python 3.14, asyncio itself refuses to create the task.
     failure = f"failed: ConfigurationError: {reason}" if sys.version_info < (3, 14) else "failed: RuntimeError"
     expected = [f"warning: {reason}", "['own']", failure, "['own']", failure]

@@ -26,7 +26,6 @@ from orbit_net.errors import ConfigurationError
 _SUFFIXES: Final = (".grpclib.grpclib_client", ".grpc.grpclib_client")
 _ORIGINALS: Final = ("betterproto2.grpclib.grpclib_client", "betterproto.grpc.grpclib_client")
 """The modules that :mod:`orbit_net._rpc.client.betterproto_compat` makes work."""
-_REASON: Final = "send the requests of a bidirectional call from an asyncio task, which does not run on trio"
 _REMEDY: Final = "run on asyncio, or generate the stubs with orbit-net gen"
 
 _log: Final = logging.getLogger("orbit_net.client")
@@ -54,7 +53,8 @@ def stranded_sender_error() -> ConfigurationError | None:
         sender = task.get_coro()
         is_sender = isinstance(sender, CoroutineType) and sender.__name__ == "_send_messages"
         if is_sender and not task.cancelling() and getcoroutinestate(sender) == CORO_CREATED:
-            return ConfigurationError(f"the stubs of {' or '.join(forks)} {_REASON}: {_REMEDY}")
+            stubs = f"the stubs of {' or '.join(forks)}"
+            return ConfigurationError(f"{stubs} cannot make bidirectional calls on trio: {_REMEDY}")
     return None
 
 
@@ -74,4 +74,4 @@ def _find_forks(_module_count: int) -> tuple[str, ...]:
 
 @cache
 def _warn_of(module: str) -> None:
-    _log.warning("the stubs of %s %s: %s", module, _REASON, _REMEDY)
+    _log.warning("the stubs of %s cannot make bidirectional calls on trio: %s", module, _REMEDY)
