@@ -1,8 +1,80 @@
 """Cancels a handler or a request iterator as asyncio programs expect: once, so that its cleanup can await.
 
-A cancelled anyio scope cancels every later await too, and ``Task.cancel()`` ignores the shielded scopes that protect a
-handler's critical sections. So a handler runs in two scopes. The outer one is cancelled, which anyio's checkpoints,
-locks and threads can see. Once that has reached the handler, the inner one becomes a shield.
+The problem
+-----------
+
+This handler is ordinary asyncio code::
+
+    try:
+        await work()
+    finally:
+        await database.rollback()
+
+Neither of the two usual ways to cancel it is right. A cancelled anyio scope cancels *every* later await, so the
+rollback never runs. ``Task.cancel()`` fires once, but ignores anyio's shielded scopes, so it can interrupt a critical
+section. It is also invisible to anyio's checkpoints and worker threads, which look only at scopes.
+
+The idea
+--------
+
+A handler runs in two nested scopes::
+
+    with outer:          # cancelled when the call is
+        with inner:      # becomes a shield once the handler has got its CancelledError
+            await handler(call)
+
+Cancelling ``outer`` lets anyio choose the moment, so the handler's own shields are respected. As soon as the exception
+is on its way, ``inner`` becomes a shield, and later awaits no longer see ``outer``. If the cleanup takes too long,
+``inner`` is cancelled too, and then every await fails.
+
+To change the shield at the right moments, :class:`Cancellation` puts itself between the task and the handler's
+coroutine. It thus runs before and after each step, which is the code between two awaits.
+
+States
+------
+
+========= =========================================== ============== ===================== ================
+State     Meaning                                     ``_delivered`` ``_is_first_step``    ``inner.shield``
+========= =========================================== ============== ===================== ================
+pending   anyio cannot cancel the handler yet         false          until it has resumed  mostly off
+requested anyio has called ``Task.cancel()``          true           true                  on
+delivered the handler has its exception; cleanup runs true           false                 on
+expired   the cleanup has taken too long              true           false                 irrelevant
+========= =========================================== ============== ===================== ================
+
+========= ================================================================= ==========
+From      Event                                                             To
+========= ================================================================= ==========
+(start)   the handler waits, outside any shield of its own                  requested
+(start)   it is in a shield of its own, or is about to resume anyway        pending
+requested the task throws the CancelledError                                delivered
+pending   a step ends where only ``outer`` is cancelled: ``Task.cancel()``  delivered
+pending   a step ends in a shield, or in a cancelled scope, of the handler  pending
+pending   the task throws a CancelledError that names ``outer``             delivered
+any       the cleanup timeout                                               expired
+========= ================================================================= ==========
+
+An example
+----------
+
+The client cancels while this handler waits for ``commit``::
+
+    try:
+        with anyio.CancelScope(shield=True):
+            await commit()    # 1
+        await notify()        # 2
+    finally:
+        await release()       # 3
+
+At 1, ``outer.cancel()`` has no effect because of the handler's shield: the state is *pending*. The commit finishes, and
+the next step ends at 2. There ``outer`` is visible and no other scope is cancelled, so the shield goes up and
+``Task.cancel()`` is called: *delivered*. The await at 2 raises, and the one at 3 runs to its end behind the shield.
+
+One dependence on anyio's internals
+-----------------------------------
+
+A CancelledError does not carry its scope, except in its text: "Cancelled via cancel scope" and the scope's address.
+``throw`` searches for that address. ``tests/support/tricks.py`` lists this, and a test fails if the text changes.
 """
 
 from __future__ import annotations
@@ -23,7 +95,8 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.deadline import Steps
 
-_REPEAT: Final = 0.1
+_RETRY_INTERVAL: Final = 0.1
+"""Seconds between two calls of ``_repeat``. It bounds how long a task can spin, and costs little while waiting."""
 
 Running: TypeAlias = "tuple[Any, Steps]"
 """The asyncio task that runs a handler, and the handler's coroutine."""
@@ -35,7 +108,7 @@ class Cancellation:
     After ``seconds`` the ``inner`` scope is cancelled, and with it every await. ``expired()`` is called then.
     """
 
-    __slots__ = ("_delivered", "_first", "_inner", "_native", "_outer", "_task", "_timer", "_work")
+    __slots__ = ("_delivered", "_inner", "_is_first_step", "_native", "_outer", "_task", "_timer", "_work")
 
     def __init__(
         self, running: Running, outer: CancelScope, inner: CancelScope, seconds: float, expired: Callable[[], object]
@@ -45,21 +118,23 @@ class Cancellation:
         self._outer, self._inner = outer, inner
         cancelled_once.update((outer, id(self._task)))  # the tasks of its groups are cancelled too
         self._timer = self._task.get_loop().call_later(seconds, self._expire, expired)
-        self._first = True  # the handler has not run since
+        self._is_first_step = True  # the handler has not run since
         self._native = False  # Task.cancel() was called here, and not by anyio
         requests = self._task.cancelling()
         outer.cancel()
         # Shield now, and not when the handler resumes: anyio would meanwhile cancel a task that it awaits again.
-        self._delivered = inner.shield = self._task.cancelling() > requests
+        self._delivered = self._task.cancelling() > requests
+        inner.shield = self._delivered
         if not self._delivered:
-            self._task.get_loop().call_later(_REPEAT, self._repeat)
+            self._task.get_loop().call_later(_RETRY_INTERVAL, self._repeat)
 
     def _repeat(self) -> None:
         """Have anyio cancel the tasks that ``from_thread.run`` has started since, which would spin on a free lock."""
         if not self._delivered:
+            # Lowering a shield makes anyio deliver the cancellation of the enclosing scopes again.
             self._inner.shield = True
             self._inner.shield = False
-            self._task.get_loop().call_later(_REPEAT, self._repeat)
+            self._task.get_loop().call_later(_RETRY_INTERVAL, self._repeat)
 
     def send(self, value: Any) -> Any:
         """Resume the handler for one step."""
@@ -71,11 +146,14 @@ class Cancellation:
         if error[0] is cancelled and len(error) > 1 and type(error[1]) is cancelled:  # PyPy passes three arguments
             error = (error[1],)
         if type(error[0]) is cancelled:
-            # from_thread.check_cancelled() names the scope. If it did not, the next await would be cancelled too.
-            if (self._first and self._delivered) or f"{id(self._outer):x}" in str(error[0]):
-                self._delivered = self._inner.shield = True
+            was_requested = self._is_first_step and self._delivered
+            # An exception can also come from a worker thread, which has called from_thread.check_cancelled(). If it
+            # were not recognised, the next await would be cancelled too.
+            if was_requested or names_scope(error[0], self._outer):
+                self._delivered = True
+                self._inner.shield = True
                 error = (cancelled(),)  # a task group of anyio would suppress anyio's own exception
-            elif self._first:
+            elif self._is_first_step:
                 # A scope of the handler was cancelled just before. It catches its exception only behind a shield.
                 self._inner.shield = True
         try:
@@ -85,19 +163,26 @@ class Cancellation:
 
     def _suspended(self, awaited: Any) -> Any:
         """Deliver the cancellation, unless the handler waits in a shielded or cancelled scope of its own."""
-        self._first = False
-        if not self._delivered:
+        self._is_first_step = False
+        if self._delivered:
+            return awaited
+        self._inner.shield = False
+        if not _sees_cancelled_scope():  # the handler is in a shield of its own
+            return awaited
+        # Hide ``outer``. A scope that still shows as cancelled belongs to the handler, and anyio delivers that first.
+        self._inner.shield = True
+        if _sees_cancelled_scope():
             self._inner.shield = False
-            if anyio.current_effective_deadline() == -inf:
-                self._inner.shield = True
-                self._delivered = self._native = self._inner.shield = anyio.current_effective_deadline() != -inf
-                if self._native:
-                    self._task.cancel()
+            return awaited
+        self._delivered = True
+        self._native = True
+        self._task.cancel()
         return awaited
 
     def _expire(self, expired: Callable[[], object]) -> None:
         expired()
-        self._delivered, self._first = True, False
+        self._delivered = True
+        self._is_first_step = False
         self._inner.cancel()
 
     def end(self) -> None:
@@ -113,3 +198,13 @@ class Cancellation:
     def __getattr__(self, name: str) -> Any:
         """Return the coroutine's ``cr_frame``, ``cr_await`` and the like, which debuggers follow."""
         return getattr(self._work, name)
+
+
+def names_scope(error: BaseException, scope: CancelScope) -> bool:
+    """Return whether anyio has raised this CancelledError for ``scope``. Only its text shows that."""
+    return f"{id(scope):x}" in str(error)
+
+
+def _sees_cancelled_scope() -> bool:
+    """Return whether the current task is in a cancelled scope that no shield hides."""
+    return anyio.current_effective_deadline() == -inf

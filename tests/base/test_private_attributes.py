@@ -18,6 +18,7 @@ import grpclib.events
 import hpack
 import pytest
 
+from orbit_net._rpc.cancellation import names_scope
 from orbit_net._rpc.http2.hpack import TableEntries
 from orbit_net.details import ErrorInfo
 from support.programs import output_of
@@ -33,6 +34,30 @@ def relies_on(*names):
         return probe
 
     return register
+
+
+def test_text_of_anyios_cancelled_error_names_its_scope():
+    """_rpc/cancellation.py: recognises its own cancellation, from an await and from a worker thread."""
+
+    def in_thread(scope):
+        anyio.from_thread.run_sync(scope.cancel)
+        anyio.from_thread.check_cancelled()
+
+    async def at_await(scope):
+        scope.cancel()
+        await anyio.sleep_forever()
+
+    async def names(cancel):
+        with anyio.CancelScope() as other, anyio.CancelScope() as scope:
+            try:
+                await cancel(scope)
+            except asyncio.CancelledError as error:
+                found = names_scope(error, scope), names_scope(error, other)
+                raise
+        return found
+
+    assert anyio.run(names, at_await) == (True, False)
+    assert anyio.run(names, lambda scope: anyio.to_thread.run_sync(in_thread, scope)) == (True, False)
 
 
 @relies_on("_get_running_loop", "_set_running_loop", "_enter_task", "_leave_task")

@@ -144,6 +144,10 @@ def test_private_names_of_other_libraries_are_used_only_in_the_listed_modules():
     assert [one for one in listed if not re.search(rf"\b{one[1]}\b", (root / one[0]).read_text("utf-8"))] == []
 
 
+def test_listed_modules_exist():
+    assert tricks.EXCEPTION_TEXTS.keys() | tricks.PLACEHOLDERS.keys() <= modules().keys()
+
+
 def test_event_loop_modules_are_not_taken_from_sys_modules():
     for path in Path(orbit_net.__file__).parent.rglob("*.py"):
         assert not re.search(r"""sys\.modules(\[|\.get\()["'](asyncio|trio)""", path.read_text("utf-8")), path

@@ -1,5 +1,7 @@
 """The modules of the package that read stack frames, patch the classes of others or use their private names.
 
+Two further kinds are listed too: the search in an exception's text, and placeholders that are passed to a hook.
+
 ``tests/base/test_tricks.py`` fails if the package and these lists differ. Prefer a public interface to a new entry.
 Each private name also needs a probe in ``tests/base/test_private_attributes.py``.
 """
@@ -20,6 +22,16 @@ PATCHES = {
     "grpcio/_install.py": "registers the adapter as the module grpc, on request",
 }
 """Changes to a class or a module that belongs to another library or to the program."""
+
+EXCEPTION_TEXTS = {
+    "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
+}
+"""Decisions that depend on the wording of another library's exception. Each needs a probe of that wording."""
+
+PLACEHOLDERS = {
+    "_cluster/actors/durable/step_probe.py": "calls a class's upgrade_state with placeholders for the stored values",
+}
+"""Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
     "_base/deprecation.py",

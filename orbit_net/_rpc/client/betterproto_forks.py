@@ -20,7 +20,7 @@ from inspect import CORO_CREATED, getcoroutinestate
 from types import CoroutineType
 from typing import Final
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import asyncio_module, current_backend
 from orbit_net.errors import ConfigurationError
 
 _SUFFIXES: Final = (".grpclib.grpclib_client", ".grpc.grpclib_client")
@@ -42,7 +42,7 @@ def stranded_sender_error() -> ConfigurationError | None:
     forks = _forks_on_trio()
     if not forks:
         return None
-    asyncio = sys.modules["asyncio"]  # the fork has imported it
+    asyncio = asyncio_module()
     try:
         loop = asyncio.get_event_loop()
     except (RuntimeError, DeprecationWarning):  # this thread has no loop, so it has no task either

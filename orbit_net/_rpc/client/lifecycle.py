@@ -7,8 +7,44 @@
      └─ BACKOFF ◀──────────┘        any of these four ──▶ FAILED ─────┘
 
 :class:`~orbit_net.client.ClientStream` encodes and decodes messages on top of a :class:`Call`. It reads the call's
-fields, and changes them only through methods. :meth:`Call.exit_rule` decides what happens to a call that the
-application leaves before it has seen the status.
+fields, and changes its state only through methods. It also sets ``owned`` and ``finalizer``, which say who closes it.
+
+Leaving a call before its status
+--------------------------------
+
+A program can leave the ``async with`` block of a call that the server has not ended. It then wants one of two opposite
+things, and does not say which::
+
+    async with stub.upload.open() as call:       async with stub.chat.open() as call:
+        await call.send_message(last, end=True)      await call.send_message(hello, end=True)
+                                                     async for reply in call:
+                                                         break
+
+The first program needs the server to finish, and must learn of an error: cancelling could lose its upload. The second
+is done with the call: waiting could take for ever, since the replies may never end.
+
+:meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting. The
+first row that applies decides:
+
+=================================================== ================== ===========================================
+When the block is left                              Rule               The exit
+=================================================== ================== ===========================================
+the request has ended, and the response is unary    ``_WAIT``          waits for the status
+grpclib adapter: the same, bidirectional            ``_WAIT``          waits, as grpclib does
+grpclib adapter: the same, server streaming         ``_WAIT_BOUNDED``  waits up to 30 s
+bidirectional, nothing read since the request ended ``_WAIT``          waits: only the status can be wanted
+bidirectional, read since by ``recv_message``       ``_AFTER_RECEIVE`` waits up to 30 s, but 2 s after a new reply
+bidirectional, read since by ``async for``          ``_AFTER_BREAK``   the same, but 0.1 s after a new reply
+the status has arrived, and no reply is unread      ``_WAIT``          raises it, unless it is OK
+otherwise                                           None               cancels the call
+=================================================== ================== ===========================================
+
+A deadline replaces the 30 s. A new reply is the evidence that the program has left in the middle of the response, and
+not after its last message. In the second example, suppose that the server sends a further reply 50 ms after the
+``break``. The exit discards it, waits 0.1 s more in case the status follows, and then cancels the call.
+
+Programs rely on these rules and their timers, so they must not change. ``docs/internals/architecture.md`` has all the
+ways in which a call ends, also on the server.
 """
 
 from __future__ import annotations
@@ -119,8 +155,14 @@ class ExitRule(NamedTuple):
 
 _WAIT: Final = ExitRule(inf)
 _WAIT_BOUNDED: Final = ExitRule(MAX_SILENCE)
-_AFTER_RECEIVE: Final = ExitRule(MAX_SILENCE, 2.0, warns=True)
-_AFTER_BREAK: Final = ExitRule(MAX_SILENCE, 0.1)
+_AFTER_RECEIVE: Final = ExitRule(MAX_SILENCE, after_reply=2.0, warns=True)
+"""The program may just have ignored a last reply. So the status gets time to follow, and a cancellation is logged."""
+_AFTER_BREAK: Final = ExitRule(MAX_SILENCE, after_reply=0.1)
+"""A ``break`` is deliberate. Only a status that directly follows the reply is worth waiting for."""
+
+_DISCARDED_BYTES: Final = 1_048_576
+_DISCARDING_TIME: Final = 10.0
+"""A dropped call is cancelled once it has discarded ``_DISCARDED_BYTES`` of replies, and these seconds have passed."""
 
 
 class Call:
@@ -601,8 +643,11 @@ class Call:
                 await read_status(None)
             return
         now = self._timers.now
-        limit, seconds = DiscardLimit(now()), rule.timeout
-        scope = anyio.CancelScope(deadline=now() + seconds if self.deadline is None else inf)
+        limit = DiscardLimit(now())
+        seconds = rule.timeout  # the timeout that currently applies; 0 once a dropped call has exceeded its limit
+        scope = anyio.CancelScope()
+        if self.deadline is None:  # otherwise the call's own deadline ends the wait
+            scope.deadline = now() + seconds
 
         def discard(reply: bytes) -> None:
             nonlocal seconds
@@ -618,9 +663,10 @@ class Call:
             if unread:
                 discard(b"")
             await read_status(discard)
-        if scope.cancelled_caught and (seconds == rule.timeout or (rule.warns and seconds)):
+        was_silent = seconds == rule.timeout  # no reply has shortened the wait
+        if scope.cancelled_caught and (was_silent or (rule.warns and seconds)):
             _log.log(
-                logging.WARNING if seconds == rule.timeout else _exit_log.level(monotonic()),
+                logging.WARNING if was_silent else _exit_log.level(monotonic()),
                 "cancelling %s: its status did not arrive within %g s of leaving the call; "
                 "await recv_trailing_metadata() to wait for it, or aclose() to cancel it",
                 self._method.path,
@@ -757,8 +803,8 @@ class DiscardLimit:
     __slots__ = ("_left", "_start")
 
     def __init__(self, now: float) -> None:
-        self._start = now + 10.0
-        self._left = 1_048_576
+        self._start = now + _DISCARDING_TIME
+        self._left = _DISCARDED_BYTES
 
     def is_exceeded_by(self, reply: bytes, now: float) -> bool:
         """Count a discarded reply."""

@@ -1,13 +1,30 @@
-"""Receive windows that follow the link's bandwidth-delay product. Sans-IO.
+"""Receive windows that follow the link's bandwidth-delay product (BDP). Sans-IO.
 
-While bulk data arrives, one PING is in flight; the time until its acknowledgement is a *round*. A PING is sent only for
-DATA that followed the previous acknowledgement. The peer has then reset its ping strikes (gRFC A8).
+The problem
+-----------
 
-The estimate is divided among the streams of a round, and is applied in three ways:
+A stream moves at most one window per round trip. On a link of 100 Mbit/s with a round trip of 100 ms, 1.25 MB must be
+in flight to keep it busy, and the default window of 256 KiB would use a fifth of it. A window that is always large is
+no answer: the excess waits in the bottleneck's queue, where it delays every small call, and a reader that stops would
+leave us holding all of it.
 
-- A stream's window grows when its reader has consumed bulk data within the round of its arrival, and waits for more.
-- An awaited large message gets its credit piece by piece, so that it does not fill the bottleneck's queue.
-- After a transfer, SETTINGS raise the initial window, which saves the next transfer a round trip.
+The idea
+--------
+
+Measure the link, and grant only what fills it. While bulk data arrives, one PING is in flight. The time until its
+acknowledgement, with the bytes that arrive meanwhile, is a *probe*, from which :mod:`.bdp` estimates the BDP. A PING is
+sent only for DATA that followed the previous acknowledgement. The peer has then reset its ping strikes (gRFC A8).
+
+The estimate is divided among the streams of a probe, and is applied in three ways:
+
+- A stream's window grows when the window, and not the reader, is the limit. The evidence is that the reader has
+  consumed bulk data within the probe of its arrival, and waits for more (``_on_starved``).
+- An awaited large message gets its credit piece by piece, so that it does not fill the bottleneck's queue (``_pace``).
+- After a transfer, SETTINGS raise the initial window, which saves the next transfer a round trip (``end_transfer``).
+
+On the link above, a client reads a stream of small messages. The first 32 KiB start a probe. The reader drains its
+256 KiB and waits, so its window grows towards the estimate. A second stream whose reader has stopped never waits, and
+keeps its 256 KiB.
 
 A reader may stop at any time, so what streams can buffer beyond the configured window is bounded per connection:
 ``_MAX_GRANTS`` for grown windows, and ``_MAX_SURPLUS`` plus the connection's window for the raised initial window.
@@ -20,10 +37,10 @@ from typing import TYPE_CHECKING, Final
 
 from h2.settings import SettingCodes
 
-from orbit_net._rpc.http2.bdp import FIRST_WINDOW, MOST_WINDOW, BandwidthEstimator
+from orbit_net._rpc.http2.bdp import FIRST_WINDOW, MAX_ADAPTIVE_WINDOW, BandwidthEstimator
 from orbit_net._rpc.http2.flow_control import BULK, FlowControl
 from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, ping_frame
-from orbit_net._rpc.http2.receive_window import STEP
+from orbit_net._rpc.http2.receive_window import MAX_HELD
 from orbit_net._rpc.http2.stream import DONE
 
 if TYPE_CHECKING:
@@ -33,32 +50,38 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.settings import WireSettings
     from orbit_net._rpc.http2.stream import H2Stream
 
-_PROBE: Final = b"orbitbdp"
+_PING_DATA: Final = b"orbitbdp"
 _LOCAL: Final = 0.001
+"""A round trip in seconds that is too short for any window to be the limit."""
 _LOCAL_PAUSE: Final = 0.1
-"""Seconds between rounds if a round trip is shorter than ``_LOCAL``. Back to back they would only cost CPU time."""
-_SLOW_ROUND: Final = 1.0
+"""Seconds between probes if a round trip is shorter than ``_LOCAL``. Back to back they would only cost CPU time."""
+_SLOW_PROBE: Final = 1.0
+"""Seconds since the last PING after which the link counts as slow, so that a peer may have closed with data unsent."""
 _MIN_LOAN: Final = 1_048_576
 """Bytes of large messages that may always be in flight, because a busy peer looks like a slow link."""
-_MAX_GRANTS: Final = 4 * MOST_WINDOW
-"""Bytes by which the windows of all streams together may exceed the initial window. One gets a quarter of the rest."""
+_MAX_GRANTS: Final = 4 * MAX_ADAPTIVE_WINDOW
+"""Bytes by which the windows of all streams together may exceed the initial window."""
 _MAX_GROWTH: Final = 16
 """A window's limit as a multiple of what its stream has received, since a stream that falls idle keeps its credit."""
-_MAX_SURPLUS: Final = MOST_WINDOW // 2
+_MAX_SURPLUS: Final = MAX_ADAPTIVE_WINDOW // 2
 """Unread bytes beyond the configured windows at which a raised initial window is lowered again."""
+_GRANT_SHARE: Final = 4
+"""A stream gets this fraction, a quarter, of what is left of ``_MAX_GRANTS``, so that later streams can grow too."""
+_MIN_RAISE: Final = 9 / 8
+"""The factor by which the initial window must grow to be worth a SETTINGS frame."""
 
 
 class AdaptiveFlowControl(FlowControl):
     """Flow control whose windows start at the configured sizes, and never fall below them."""
 
-    __slots__ = ("_grants", "_last_round", "_last_total", "_link", "_round", "_total")
+    __slots__ = ("_grants", "_last_probe", "_last_total", "_link", "_probe", "_total")
 
     def __init__(self, settings: WireSettings, streams: Mapping[int, H2Stream], outbox: Outbox) -> None:
         super().__init__(settings, streams, outbox)
         self._link = BandwidthEstimator()
-        # Bytes by stream ID: received in this round and in the last one, and granted beyond the initial window.
-        self._round: dict[int, int] = {}
-        self._last_round: dict[int, int] = {}
+        # Bytes by stream ID: received in this probe and in the last one, and granted beyond the initial window.
+        self._probe: dict[int, int] = {}
+        self._last_probe: dict[int, int] = {}
         self._grants: dict[int, int] = {}
         self._total = self._last_total = 0
 
@@ -71,18 +94,18 @@ class AdaptiveFlowControl(FlowControl):
         self._link.add(0, max(now - self.sent_at, 0.0))  # a peer may acknowledge them before they are sent
 
     def measure(self, stream: H2Stream, size: int, now: float) -> None:
-        """Count ``size`` bytes of a bulk transfer, and start a round if none is running."""
-        if not self.is_probing and now > self.sent_at + _SLOW_ROUND and self._may_be_ending(stream):
-            self.dry = DEFAULT_MAX_FRAME_SIZE  # until the next round, extend the connection only if it must be
+        """Count ``size`` bytes of a bulk transfer, and start a probe if none is running."""
+        if not self.is_probing and now > self.sent_at + _SLOW_PROBE and self._may_be_ending(stream):
+            self.dry = DEFAULT_MAX_FRAME_SIZE  # until the next probe, extend the connection only if it must be
             return
-        if stream.id not in self._round and len(self._round) > 2 * len(self._streams):  # the peer may never acknowledge
-            self._round = {key: count for key, count in self._round.items() if key in self._streams}
-        self._round[stream.id] = self._round.get(stream.id, 0) + size
+        if stream.id not in self._probe and len(self._probe) > 2 * len(self._streams):  # the peer may never acknowledge
+            self._probe = {key: count for key, count in self._probe.items() if key in self._streams}
+        self._probe[stream.id] = self._probe.get(stream.id, 0) + size
         self._total += size
         # The PING precedes the credit for a large message, or it would measure the queue of that message.
         if size and not self.is_probing and self._total + stream.deframer.missing >= BULK:
             self.is_probing, self.sent_at = True, now
-            self._outbox.control(ping_frame(_PROBE))
+            self._outbox.control(ping_frame(_PING_DATA))
 
     def _may_be_ending(self, stream: H2Stream) -> bool:
         """Return whether a measured stream's first message has all its credit.
@@ -90,24 +113,24 @@ class AdaptiveFlowControl(FlowControl):
         A draining server may then have closed its socket with the rest in it, which any frame would reset.
         """
         fits = stream.deframer.missing <= stream.receive_window.available + stream.ahead
-        return fits and stream.id in self._last_round and stream.received <= stream.unread
+        return fits and stream.id in self._last_probe and stream.received <= stream.unread
 
     def on_ping_acknowledged(self, opaque: bytes, now: float) -> bool:
-        """End the round, and apply the new estimate. Return False if the PING was not that of the round."""
-        if opaque != _PROBE or not self.is_probing:
+        """End the probe, and apply the new estimate. Return False if the PING was not that of the probe."""
+        if opaque != _PING_DATA or not self.is_probing:
             return False
         link = self._link
         link.add(self._total, now - self.sent_at)
-        self._last_round, self._last_total = self._round, self._total
-        self._round, self._total, self.is_probing = {}, 0, False
+        self._last_probe, self._last_total = self._probe, self._total
+        self._probe, self._total, self.is_probing = {}, 0, False
         if (size := self._two_way_size() or link.ample) > self.window.size:
             self._announce(0, self.window.adjust(size))
         self._set_delay(link.delay)
         if link.delay < _LOCAL:
             self.measure_from = now + _LOCAL_PAUSE
-        if not self._is_far or self.stream_window > 2 * (link.ample + STEP):
+        if not self._is_far or self.stream_window > 2 * (link.ample + MAX_HELD):
             self._set_initial(self._floor)
-        for stream_id in self._last_round:
+        for stream_id in self._last_probe:
             stream = self._streams.get(stream_id)
             if stream is not None and (share := self._share(stream)) < stream.receive_window.size:
                 self._resize(stream, share)
@@ -120,26 +143,30 @@ class AdaptiveFlowControl(FlowControl):
 
     def _two_way_size(self) -> int:
         """Return the bytes to have in flight while we send bulk data too, else 0."""
-        # Credit then waits behind that data. If windows limited both directions, each would be idle once per round.
+        # Credit then waits behind that data. If windows limited both directions, each would idle once per round trip.
         if self._is_far and self._outbox.data_size > BULK:
-            return min(2 * max(self._link.ample, FIRST_WINDOW), MOST_WINDOW)
+            return min(2 * max(self._link.ample, FIRST_WINDOW), MAX_ADAPTIVE_WINDOW)
         return 0
 
     def _share(self, stream: H2Stream, least: int = 0) -> int:
         """Return the bytes that a stream may have in flight: an equal part, or all that the others leave unused."""
-        total, last = max(self._link.tight, least), self._last_round
+        total = max(self._link.tight, least)
+        stream_count = len(self._last_probe) or 1
         if two_way := self._two_way_size():
-            share = two_way // (len(last) or 1)
+            share = two_way // stream_count
         elif self._is_alone(stream):
             share = self._link.ample
         else:
-            share = max(total // (len(last) or 1), total - self._last_total + last.get(stream.id, 0))
-        # Up to a step of credit is held back, and so is not in flight.
-        return max(min(share + min(share, STEP), MOST_WINDOW), self._floor)
+            used_by_others = self._last_total - self._last_probe.get(stream.id, 0)
+            share = max(total // stream_count, total - used_by_others)
+        held_back = min(share, MAX_HELD)  # credit that is not announced yet, and so not in flight
+        return max(min(share + held_back, MAX_ADAPTIVE_WINDOW), self._floor)
 
     def _on_starved(self, stream: H2Stream) -> bool:
-        consumed = self._round.get(stream.id, 0) - stream.unread
-        if consumed < min(2 * BULK, self._floor // 4):
+        consumed = self._probe.get(stream.id, 0) - stream.unread
+        # Less could be a few small messages, after which any reader waits. A small window allows only a part of it.
+        enough = min(2 * BULK, self._floor // 4)
+        if consumed < enough:
             return False
         stream.outgrew = True
         share = min(self._share(stream), _MAX_GROWTH * stream.received)
@@ -149,7 +176,8 @@ class AdaptiveFlowControl(FlowControl):
         if stream.receive_phase is DONE or stream.released:
             return False
         window, granted = stream.receive_window, self._grants.pop(stream.id, 0)
-        extra = min(size - self.stream_window, (_MAX_GRANTS - sum(self._grants.values())) // 4)
+        ungranted = _MAX_GRANTS - sum(self._grants.values())
+        extra = min(size - self.stream_window, ungranted // _GRANT_SHARE)
         increment = window.adjust(self.stream_window + extra)
         # Credit cannot be withdrawn: a window that shrinks counts in full until the reader has repaid it.
         if (granted := max(extra, min(granted, extra + window.lent))) > 0:
@@ -164,16 +192,20 @@ class AdaptiveFlowControl(FlowControl):
             share = max(share, FIRST_WINDOW)
         # A window beyond the end of the message lets the next one follow without a gap.
         needed = min(missing + window.size, max(share - stream.ahead, BULK))
-        is_due = needed - window.available >= STEP or window.available < min(missing, BULK)
-        return needed if is_due else 0, 0  # the connection's window is extended as it runs dry
+        is_due = needed - window.available >= MAX_HELD or window.available < min(missing, BULK)
+        if not is_due:
+            return 0, 0
+        return needed, 0  # the connection's window is extended as it runs dry
 
     # --- the initial window ---
 
     def end_transfer(self, stream: H2Stream) -> None:
         """Free the grant of a released stream, and raise the initial window to what that stream could have used."""
         self._grants.pop(stream.id, None)
-        size = min(self._link.tight + STEP, 2 * stream.received, MOST_WINDOW - max(self._grants.values(), default=0))
-        if not self._is_far or 8 * size < 9 * self.stream_window:
+        # The initial window adds to every grant, and no stream's window may exceed the maximum.
+        headroom = MAX_ADAPTIVE_WINDOW - max(self._grants.values(), default=0)
+        size = min(self._link.tight + MAX_HELD, 2 * stream.received, headroom)
+        if not self._is_far or size < _MIN_RAISE * self.stream_window:
             return
         # SETTINGS apply to open streams too, so none of them may have a reader that is behind.
         if all(other.wanted or other.unread < self._floor // 2 for other in self._streams.values()):

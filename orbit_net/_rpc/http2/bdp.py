@@ -2,6 +2,11 @@
 
 With less than the BDP in flight, the link idles. Anything above it waits at the bottleneck, where it delays every other
 call. A PING's acknowledgement waits there too, so its round trip shows which of the two is the case.
+
+For example, the estimate is 600 kB, and the shortest round trip 100 ms. If a PING takes 100 ms, there was no queue, so
+the link may carry more: while the rate keeps rising, the estimate is twice what that rate needs. If 2.5 MB then arrive
+during a PING of 200 ms, half of them were queued. The rate is 12.5 MB/s, and the estimate becomes that rate times the
+shortest round trip and a little slack: 1.4 MB.
 """
 
 from __future__ import annotations
@@ -9,9 +14,9 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from orbit_net._rpc.http2.receive_window import STEP
+from orbit_net._rpc.http2.receive_window import MAX_HELD
 
-MOST_WINDOW: Final = 16_777_216
+MAX_ADAPTIVE_WINDOW: Final = 16_777_216
 """The largest window in bytes that an estimate may request, as in other gRPC implementations."""
 FIRST_WINDOW: Final = 4_194_304
 """The most bytes in flight before the rate is known. Doubling up to it would cost a new connection four round trips."""
@@ -21,10 +26,16 @@ _JITTER: Final = 0.005
 """Seconds by which the two event loops may delay a WINDOW_UPDATE."""
 _MIN_SAMPLE: Final = 100_000
 """Bytes below which a round trip shows the sender's pace, and not the link's rate."""
-_QUEUED_ROUNDS: Final = 48
+_QUEUED_TRIPS: Final = 48
 """Consecutive round trips with a queue, after which the link is measured again."""
 _SUSPECT: Final = 8
 """The weight of such a round trip if the bytes in flight do not explain its queue."""
+_SLACK_SHARE: Final = 16
+"""The estimate includes this fraction of the round trip, a sixteenth, so that ordinary variation leaves no gap."""
+_FASTER: Final = 1.1
+"""The factor by which a rate must exceed the best one to count as growth, and not as noise."""
+_LONG_QUEUE: Final = 1.5
+"""A round trip of this many times the shortest has met a queue that jitter does not explain."""
 
 
 class BandwidthEstimator:
@@ -36,13 +47,13 @@ class BandwidthEstimator:
         ample: Bytes that fill it even if the estimate is low, for a transfer that can delay no other call.
     """
 
-    __slots__ = ("_draining", "_is_guess", "_queued_rounds", "_rate", "ample", "delay", "tight")
+    __slots__ = ("_draining", "_is_guess", "_queued_trips", "_rate", "ample", "delay", "tight")
 
     def __init__(self) -> None:
         self.delay = inf
         self.tight = self.ample = 0
         self._is_guess = True
-        self._queued_rounds = self._draining = 0
+        self._queued_trips = self._draining = 0
         self._rate = 0.0
 
     def add(self, size: int, trip: float) -> None:
@@ -58,24 +69,30 @@ class BandwidthEstimator:
                 return
             self.delay, self._rate = trip, 0.0
         self._estimate(size, trip)
-        if self._queued_rounds >= _QUEUED_ROUNDS:
+        if self._queued_trips >= _QUEUED_TRIPS:
             # The route or the competing traffic may have changed. With half as much in flight, a queue of our own
             # making drains in one round trip, and the next one shows the link as it is now.
             self._draining = 2
             self.tight = self.ample = self.tight // 2
 
     def _estimate(self, size: int, trip: float) -> None:
-        delay, rate, was_queued = self.delay, size / trip, self._queued_rounds > 0
-        slack = delay / 16 + min(delay, _JITTER)
-        is_faster, self._rate = rate > 1.1 * self._rate, max(rate, self._rate)
+        delay = self.delay
+        rate = size / trip
+        was_queued = self._queued_trips > 0
+        slack = delay / _SLACK_SHARE + min(delay, _JITTER)
+        is_faster = rate > _FASTER * self._rate
+        self._rate = max(rate, self._rate)
         needed = self._rate * (delay + slack)
         if trip > delay + slack / 2:
-            self._queued_rounds += _SUSPECT if trip > 1.5 * delay and size < self.tight + 2 * STEP else 1
+            is_unexplained = trip > _LONG_QUEUE * delay and size < self.tight + 2 * MAX_HELD
+            self._queued_trips += _SUSPECT if is_unexplained else 1
         else:
-            self._queued_rounds = 0
-            needed = max(self.tight, 2 * needed if is_faster else needed)
+            self._queued_trips = 0
+            if is_faster:  # the window was the limit, so try twice as much
+                needed *= 2
+            needed = max(self.tight, needed)
         # With little in flight, one late acknowledgement may only mean that a process was busy.
-        if size >= self.tight / 2 or (was_queued and self._queued_rounds):
+        if size >= self.tight / 2 or (was_queued and self._queued_trips):
             self._is_guess = False
-            self.tight = int(min(needed, MOST_WINDOW))
-            self.ample = min(2 * self.tight, MOST_WINDOW)
+            self.tight = int(min(needed, MAX_ADAPTIVE_WINDOW))
+            self.ample = min(2 * self.tight, MAX_ADAPTIVE_WINDOW)

@@ -32,7 +32,7 @@ from orbit_net._rpc.http2.frames import (
 from orbit_net._rpc.http2.goaway import Goaway
 from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderTemplate, list_size
 from orbit_net._rpc.http2.receiver import ControlFrames, Receiver
-from orbit_net._rpc.http2.settings import WANTS_RECEIPTS, WireSettings
+from orbit_net._rpc.http2.settings import WANTS_PROGRESS, WireSettings
 from orbit_net._rpc.http2.state import ConnectionState
 from orbit_net._rpc.http2.stream import DONE, END, ON_DATA, ON_DATA_END, ON_HEADERS, ON_HEADERS_END, OPEN
 from orbit_net.errors import LocalProtocolError, RemoteProtocolError
@@ -96,7 +96,7 @@ class H2Connection:
         )
         if client:
             self.outbox.control(PREFACE)
-        own = [] if strikes is None else [(WANTS_RECEIPTS, 1)]  # a server with timers
+        own = [] if strikes is None else [(WANTS_PROGRESS, 1)]  # a server with timers
         self.outbox.settings(self.settings.pairs(client=client) + own)
         # RFC 9113 §6.9.2: SETTINGS are for the windows of streams; the connection's only grows by WINDOW_UPDATE.
         if extra := self.settings.connection_window - DEFAULT_WINDOW:

@@ -1,4 +1,44 @@
-"""Receive-side HTTP/2 flow control for a connection and its streams."""
+"""Receive-side HTTP/2 flow control for a connection and its streams (RFC 9113 §5.2, §6.9). Sans-IO.
+
+The problem
+-----------
+
+A peer may send only as many bytes as we have granted: its *credit*. Each DATA frame uses credit in two windows, that of
+its stream and that of the connection. We return the credit when the application takes a message, and not when the bytes
+arrive. So a slow reader stops its sender, and the windows bound our memory. That rule alone has two deadlocks:
+
+1. A message is larger than its window. The application cannot take it until all of it has arrived, and the rest cannot
+   arrive until credit is returned.
+2. Streams that nobody reads fill the connection's window. A stream that *is* being read then gets nothing.
+
+The idea
+--------
+
+Credit beyond a window's size is *lent*, and only while a task waits for a message (:meth:`FlowControl.expect`). That
+task will take the message, so the loan cannot pile up unread data. The loan is repaid from the bytes that the
+application consumes, before any new credit is announced. :meth:`FlowControl.lend` solves the first deadlock, and
+:meth:`FlowControl.relieve` the second.
+
+An example
+----------
+
+A stream has a window of 256 KiB, and the peer sends one message of 1,024 KiB. The columns are the stream's counters in
+KiB, without the few bytes of the message's prefix and of padding. ``available + owed + unread == size + lent`` holds in
+each row.
+
+================================================== ========= ====== ==== =====================
+Event                                              available unread lent We send
+================================================== ========= ====== ==== =====================
+the stream opens                                   256       0      0
+256 KiB arrive; the handler is not reading yet     0         256    0    nothing: backpressure
+the handler calls ``recv_message``: ``expect``     768       256    768  WINDOW_UPDATE of 768
+the rest arrives                                   0         1,024  768
+the handler takes the message: ``take``            256       0      0    WINDOW_UPDATE of 256
+================================================== ========= ====== ==== =====================
+
+:mod:`.receive_window` has this arithmetic for one window. Here the windows have a fixed size; :mod:`.adaptive_window`
+overrides the last five methods to size them by the link.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +47,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, DEFAULT_WINDOW, MAX_PADDING, window_update_frame
-from orbit_net._rpc.http2.receive_window import STEP, ReceiveWindow
+from orbit_net._rpc.http2.receive_window import MAX_HELD, ReceiveWindow
 from orbit_net._rpc.http2.stream import DONE
 
 if TYPE_CHECKING:
@@ -80,7 +120,10 @@ class FlowControl:
     def _set_delay(self, delay: float) -> None:
         # Across a distant link, a window that is extended only when it is empty stays empty for a round trip.
         self._is_far = delay >= _NEAR
-        self.dry = max(self.window.size - 2 * STEP if self._is_far else 0, DEFAULT_MAX_FRAME_SIZE)
+        self.dry = DEFAULT_MAX_FRAME_SIZE
+        if self._is_far:
+            # Up to one increment is held back, and one more may be on its way to the peer.
+            self.dry = max(self.dry, self.window.size - 2 * MAX_HELD)
 
     def hold(self) -> None:
         """From now on, send nothing but the credit without which the peer cannot finish.
@@ -161,14 +204,16 @@ class FlowControl:
 
         Padding counts against them (RFC 9113 §6.9.1), so one frame's maximum padding is added each time.
         """
+        # The credit that the stream needs, and the connection's share of it. Between messages, a prefix must fit.
         missing = (stream.deframer.missing or PREFIX_SIZE) + MAX_PADDING - stream.ahead
         shared = missing
-        if self._is_far and stream.deframer.missing and stream.unread + missing > STEP:
+        if self._is_far and stream.deframer.missing and stream.unread + missing > MAX_HELD:
             missing, shared = self._pace(stream, missing)
         fits = stream.receive_window.available >= missing and self.window.available >= shared
         if fits or stream.receive_phase is DONE:
             return False
         lacking = stream.deframer.missing
+        # A server that is short of memory lends to a large message only in parts.
         if self.ration is not None and lacking > stream.receive_window.available and stream.unread + lacking > BULK:
             allowed = self.ration(stream.id, lacking)
             if allowed < lacking:

@@ -10,7 +10,7 @@ from typing import Final
 
 from orbit_net._rpc.http2.frames import MAX_WINDOW
 
-STEP: Final = 131_072
+MAX_HELD: Final = 131_072
 """The most credit in bytes that is held back, since it is missing from the data in flight."""
 
 
@@ -18,8 +18,8 @@ class ReceiveWindow:
     """A window of ``size`` bytes. The peer may send ``available``; ``owed`` are consumed but not yet announced.
 
     Invariant: ``available + owed + (unconsumed bytes) == size + lent``. Credit is announced when it reaches half of the
-    size or ``STEP``, so that small messages do not each cost a WINDOW_UPDATE. While ``is_held``, it is announced only
-    when the peer has run out.
+    size or ``MAX_HELD``, so that small messages do not each cost a WINDOW_UPDATE. While ``is_held``, it is announced
+    only when the peer has run out.
     """
 
     __slots__ = ("available", "is_held", "lent", "owed", "size")
@@ -44,7 +44,7 @@ class ReceiveWindow:
             repaid = self.lent if self.lent <= self.owed else max(self.owed - 1, 0)
             self.lent -= repaid
             self.owed -= repaid
-        if (self.owed < STEP and self.owed * 2 < self.size) or (self.is_held and self.available > 0):
+        if (self.owed < MAX_HELD and self.owed * 2 < self.size) or (self.is_held and self.available > 0):
             return 0
         return self._announce()
 

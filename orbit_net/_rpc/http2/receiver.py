@@ -187,7 +187,7 @@ class ControlFrames:
         state.receive_goaway(last, error_code)
         if state.client:
             self._fail_unprocessed(last)
-            if not state.peer.wants_receipts:
+            if not state.peer.wants_progress:
                 state.flow_control.hold()
         self._receiver.events.append(GoAwayReceived(last, error_code, data[start + 8 : end]))
 

@@ -28,8 +28,8 @@ _KEPT: Final = {
     SettingCodes.MAX_FRAME_SIZE.value: "max_frame_size",
     SettingCodes.MAX_HEADER_LIST_SIZE.value: "max_header_list",
 }
-WANTS_RECEIPTS: Final = 0xF0B7
-"""Our own setting, by which a server requests receipts. Other clients ignore it (RFC 9113 §6.5.2)."""
+WANTS_PROGRESS: Final = 0xF0B7
+"""Our own setting, by which a server requests progress updates. Other clients ignore it (RFC 9113 §6.5.2)."""
 _DEFAULT_TABLE_SIZE: Final = 4_096
 _UNLIMITED: Final = 2**32 - 1
 _HEADER_BOUND: Final = 131_072
@@ -121,7 +121,7 @@ class PeerSettings:
         "max_frame_size",
         "max_header_list",
         "received",
-        "wants_receipts",
+        "wants_progress",
     )
 
     def __init__(self, *, peer_is_client: bool) -> None:
@@ -132,7 +132,7 @@ class PeerSettings:
         self.max_frame_size = DEFAULT_MAX_FRAME_SIZE
         self.max_header_list: int | None = None
         self.received = False
-        self.wants_receipts = peer_is_client
+        self.wants_progress = peer_is_client
 
     def apply(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Apply one SETTINGS frame. Raises :class:`RemoteProtocolError` for a value out of range."""
@@ -140,8 +140,8 @@ class PeerSettings:
         validator = Settings(client=self._client)
         first, self.received = not self.received, True
         for identifier, value in pairs:
-            if identifier == WANTS_RECEIPTS:
-                self.wants_receipts = bool(value)
+            if identifier == WANTS_PROGRESS:
+                self.wants_progress = bool(value)
             if identifier not in _KNOWN:
                 continue  # RFC 9113 §6.5.2: unknown settings are ignored
             # RFC 9113 §8.4: a server must not enable push.

@@ -45,7 +45,7 @@ from orbit_net._rpc.http2 import (
 from orbit_net._rpc.http2.keepalive import TOO_MANY_PINGS, PingStrikes, ServerKeepaliveSettings
 from orbit_net._rpc.http2.limits import UNSEEN_LAG
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings, StallBudget
-from orbit_net._rpc.http2.receipts import RECEIPT_BYTES, RECEIPT_INTERVAL, confirm_arrival
+from orbit_net._rpc.http2.progress import PROGRESS_BYTES, PROGRESS_INTERVAL, confirm_arrival
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
 from orbit_net._rpc.transport.delivery import Delivery
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
@@ -558,9 +558,9 @@ class Connection:
             if unnoted >= _NOTED_TOGETHER:
                 self._note_bytes(unnoted)
                 unnoted = 0
-            if unanswered >= RECEIPT_BYTES:
+            if unanswered >= PROGRESS_BYTES:
                 upkeep.on_transfer(now)
-                if now >= unanswered_since + RECEIPT_INTERVAL and state.open_streams and not self._ending:
+                if now >= unanswered_since + PROGRESS_INTERVAL and state.open_streams and not self._ending:
                     unanswered, unanswered_since = 0, now
                     confirm_arrival(wire)
             if was_full and state.can_open:  # a stream that has closed is free, although its call still holds it

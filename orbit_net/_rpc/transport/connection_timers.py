@@ -17,7 +17,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, KeepaliveSettings, PacedKeepalive
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts, PeerTimeoutSettings
-from orbit_net._rpc.http2.receipts import confirm_reading
+from orbit_net._rpc.http2.progress import confirm_reading
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.backend import Wakeup

@@ -4,7 +4,7 @@ from statistics import median
 
 import pytest
 
-from orbit_net._rpc.http2.bdp import FIRST_WINDOW, MOST_WINDOW, BandwidthEstimator
+from orbit_net._rpc.http2.bdp import FIRST_WINDOW, MAX_ADAPTIVE_WINDOW, BandwidthEstimator
 
 
 def started(delay):
@@ -39,7 +39,7 @@ def test_bdp_estimate_follows_a_change_of_the_link(rate, delay):
 def test_bdp_estimate_stops_at_16_mib():
     estimator = started(0.3)
     run(estimator, 1e10, 0.3, 10)
-    assert estimator.tight == estimator.ample == MOST_WINDOW
+    assert estimator.tight == estimator.ample == MAX_ADAPTIVE_WINDOW
 
 
 @pytest.mark.parametrize("samples", [[(40_000, 0.2)] * 100, [(262_144, 3.0)]], ids=["trickle", "one late round trip"])

@@ -1,4 +1,4 @@
-"""WINDOW_UPDATE frames whose purpose is to show the sender that a slow transfer is moving. Sans-IO.
+"""Progress updates: WINDOW_UPDATE frames that show the sender that a slow transfer is moving. Sans-IO.
 
 Flow control returns credit in large steps, and grants a large message its window in advance. Without these frames, a
 sender on a slow link or with a slow reader would receive nothing for minutes, and its timers would end the transfer.
@@ -15,15 +15,15 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.connection import H2Connection
     from orbit_net._rpc.http2.receive_window import ReceiveWindow
 
-RECEIPT_BYTES: Final = 4_096
-RECEIPT_INTERVAL: Final = 0.5
-"""A receipt is due when that many bytes have arrived over at least this many seconds, and nothing was written."""
+PROGRESS_BYTES: Final = 4_096
+PROGRESS_INTERVAL: Final = 0.5
+"""An update is due when ``PROGRESS_BYTES`` have arrived over at least this many seconds, and nothing was written."""
 
 
 def confirm_arrival(wire: H2Connection) -> None:
     """Lend the connection one byte. Unlike a PING, that is within every peer's policy."""
     # Other servers end a drain by closing a socket that still holds responses. Any frame would then reset it.
-    if wire.peer.wants_receipts:
+    if wire.peer.wants_progress:
         _grant(wire, 0, wire.window, 1)
 
 
