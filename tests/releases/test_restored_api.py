@@ -580,3 +580,15 @@ def test_short_help_flag_prints_the_help(capsys):
     assert main(["-h"]) == 0
     assert capsys.readouterr().out == expected
     assert "Commands:" in expected
+
+
+def test_raft_core_keeps_the_original_names_of_its_attributes():
+    from random import Random
+
+    from orbit_net.raft import HardState, Membership, RaftCore, RaftLog, Snapshot
+
+    core = RaftCore("a", RaftLog(Snapshot(0, 0, Membership.of(["a"]))), HardState(), random=Random(1))
+    assert core.kinship is core.cluster_id
+    assert core.promises is core.eligibility
+    assert core.electorate is core.tracker
+    assert core.refusals is core.rejected_messages

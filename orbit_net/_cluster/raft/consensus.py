@@ -315,7 +315,7 @@ class RaftConsensus(Openable):
     @property
     def logless(self) -> frozenset[str]:
         """Names of the members that persist no log, and so do not count towards a quorum."""
-        return self._started().core.promises.logless
+        return self._started().core.eligibility.logless
 
     @property
     def catching_up(self) -> frozenset[str]:
@@ -324,7 +324,7 @@ class RaftConsensus(Openable):
         A leader knows all of them; any other node reports only itself.
         """
         core = self._started().core
-        return core.promises.newcomers | ({core.id} if core.newcomer else set())
+        return core.eligibility.newcomers | ({core.id} if core.newcomer else set())
 
     newcomers = catching_up
 
@@ -401,12 +401,12 @@ class RaftConsensus(Openable):
             return index
         # A voter with an empty log raises the quorum but cannot help to reach it: with one of three nodes down, a
         # fourth that is still catching up would block all commits.
-        promises = driver.core.promises
+        eligibility = driver.core.eligibility
         await self._until(
-            lambda: not driver.is_leader or driver.core.electorate.has_caught_up(name) or name in promises.logless,
+            lambda: not driver.is_leader or driver.core.tracker.has_caught_up(name) or name in eligibility.logless,
             timeout,
         )
-        if name in promises.logless:
+        if name in eligibility.logless:
             raise ProposalDropped(f"{node_id} persists no log, so it cannot be a voter and stays a learner")
         return await self._change(
             driver,
@@ -447,7 +447,7 @@ class RaftConsensus(Openable):
     ) -> int:
         # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
         # node that is not the leader fails immediately.
-        await self._until(lambda: not driver.is_leader or driver.core.electorate.obstacle is None, timeout)
+        await self._until(lambda: not driver.is_leader or driver.core.tracker.obstacle is None, timeout)
         limit = self.config.limit(timeout)
         index, _ = await self._settle(driver, limit, driver.change_membership(change, encode_command(command)))
         return index
@@ -551,7 +551,7 @@ def position(consensus: RaftConsensus) -> Position:
         has_leader=core.leader is not None and not driver.stopped,
         is_admitted=not core.newcomer,
         is_learner=core.id in core.log.membership.learners,
-        can_commit=core.promises.possible(core.log.membership) and core.leader not in core.promises.logless,
+        can_commit=core.eligibility.possible(core.log.membership) and core.leader not in core.eligibility.logless,
     )
 
 

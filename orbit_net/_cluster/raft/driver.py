@@ -310,17 +310,23 @@ class Driver:
             if ticks:
                 self._compactor.look()
             self._changed()
-            if self.core.refusals.count != self._refused:
+            if self.core.rejected_messages.count != self._refused:
                 self._log_rejections()
         except Exception as error:  # noqa: BLE001 - stops this node, not the application
             self._fail(error)
 
     def _log_rejections(self) -> None:
-        refusals = self.core.refusals
-        self._refused = refusals.count
+        rejected_messages = self.core.rejected_messages
+        self._refused = rejected_messages.count
         if self._rejection_log.count(anyio.current_time()):
             text = "%s rejected %d invalid Raft messages; the latest: %s"
-            _log.error(text, self.core.id, refusals.count, refusals.last, extra={"refused": refusals.count})
+            _log.error(
+                text,
+                self.core.id,
+                rejected_messages.count,
+                rejected_messages.last,
+                extra={"refused": rejected_messages.count},
+            )
 
     def _run_requests(self) -> None:
         requests, self._requests = self._requests, deque()

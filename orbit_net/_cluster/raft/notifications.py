@@ -97,18 +97,18 @@ class EligibilityLog:
 
     def update(self, core: RaftCore) -> None:
         """Log any change since the last call."""
-        membership, promises = core.log.membership, core.promises
-        seen = membership, promises.logless, promises.newcomers
+        membership, eligibility = core.log.membership, core.eligibility
+        seen = membership, eligibility.logless, eligibility.newcomers
         if all(map(is_, self._seen, seen)):
             return
         self._seen = seen
-        self._log_logless(membership, promises)
+        self._log_logless(membership, eligibility)
         # In a new cluster all logs are empty, which is normal.
         if core.log.last_index:
-            self._log_newcomers(membership, promises, core.term if core.role is Role.LEADER else 0)
+            self._log_newcomers(membership, eligibility, core.term if core.role is Role.LEADER else 0)
 
-    def _log_logless(self, membership: Membership, promises: QuorumEligibility) -> None:
-        affected = promises.logless & membership.members
+    def _log_logless(self, membership: Membership, eligibility: QuorumEligibility) -> None:
+        affected = eligibility.logless & membership.members
         # Once per set of members, not at every heartbeat.
         if affected and affected != self._logless:
             _log.warning(
@@ -116,14 +116,14 @@ class EligibilityLog:
                 self._name,
                 ", ".join(sorted(affected)),
                 _LOGLESS,
-                self._outlook(membership, promises),
-                extra={"members_without_log": sorted(affected), "quorum_possible": promises.possible(membership)},
+                self._outlook(membership, eligibility),
+                extra={"members_without_log": sorted(affected), "quorum_possible": eligibility.possible(membership)},
             )
         self._logless = affected
 
-    def _log_newcomers(self, membership: Membership, promises: QuorumEligibility, leader_term: int) -> None:
+    def _log_newcomers(self, membership: Membership, eligibility: QuorumEligibility, leader_term: int) -> None:
         """Log voters only, since learners normally start empty. Only the leader knows when one has caught up."""
-        affected = promises.newcomers & membership.voters
+        affected = eligibility.newcomers & membership.voters
         if affected - self._announced:
             _log.warning(
                 "%s: these members started with an empty log: %s; %s. Until then, a quorum needs %d of %s, or "
@@ -132,7 +132,7 @@ class EligibilityLog:
                 ", ".join(sorted(affected)),
                 _NEW,
                 len(membership.voters) // 2 + 1,
-                ", ".join(sorted(membership.voters - promises.discounted)) or "none",
+                ", ".join(sorted(membership.voters - eligibility.discounted)) or "none",
                 extra={"members_with_new_log": sorted(affected)},
             )
         admitted = (
@@ -147,9 +147,9 @@ class EligibilityLog:
         self._announced = (self._announced | affected) - admitted
         self._newcomers, self._leader_term = affected, leader_term
 
-    def _outlook(self, membership: Membership, promises: QuorumEligibility) -> str:
-        if promises.possible(membership):
-            keepers = ", ".join(sorted(membership.voters - promises.logless))
+    def _outlook(self, membership: Membership, eligibility: QuorumEligibility) -> str:
+        if eligibility.possible(membership):
+            keepers = ", ".join(sorted(membership.voters - eligibility.logless))
             return f"Of {keepers}, {len(membership.voters) // 2 + 1} must be up to elect a leader and to commit"
         return "No majority persists a log, so no leader can be elected and nothing can be committed. " + _TRUST
 
@@ -228,7 +228,7 @@ class StateChangePublisher:
     def __init__(self, node: str, notifier: EventNotifier, leader: Callable[[], NodeId | None]) -> None:
         self._notifier = notifier
         self._leader = leader
-        self._promises = EligibilityLog(node)
+        self._eligibility = EligibilityLog(node)
         self._leaders = LeaderChangeLog(node)
         self._seen: tuple[object, ...] = ()
         self._emitted: tuple[object, ...] = ()
@@ -239,18 +239,18 @@ class StateChangePublisher:
         """Publish any change made by the last driver turn."""
         core = driver.core
         with_log = core._bootstrap.with_log  # noqa: SLF001 - the attributes of RaftCore are public
-        if with_log and not self._joining and not core.log.last_index and core._timer.forsaken:  # noqa: SLF001
+        if with_log and not self._joining and not core.log.last_index and core._timer.is_long_outage:  # noqa: SLF001
             self._joining = True
             text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
             _log.warning(text, self._node, min(with_log))
-        membership, promises = core.log.membership, core.promises
-        seen = membership, promises.logless, promises.newcomers, core.role, core.term, core.leader, driver.stopped
+        membership, eligibility = core.log.membership, core.eligibility
+        seen = membership, eligibility.logless, eligibility.newcomers, core.role, core.term, core.leader, driver.stopped
         # Fast path: most turns only replicate entries.
         if seen == self._seen:
             return
         self._seen = seen
         leader = self._leader()
-        self._promises.update(core)
+        self._eligibility.update(core)
         if not driver.stopped:
             router.update_addresses(membership.addresses)
             self._leaders.update(core.role, core.term, leader, anyio.current_time())

@@ -76,12 +76,12 @@ class PeerAuthenticator:
     @property
     def refused(self) -> int:
         """The number of rejected messages, whether unauthenticated or invalid."""
-        return self.gate.refused + (0 if self._driver is None else self._driver.core.refusals.count)
+        return self.gate.refused + (0 if self._driver is None else self._driver.core.rejected_messages.count)
 
     @property
     def metadata(self) -> dict[str, str]:
         """The metadata for this node's own calls to its peers."""
-        number = 0 if self._driver is None else self._driver.core.kinship.number
+        number = 0 if self._driver is None else self._driver.core.cluster_id.number
         return {_CLUSTER: str(number)} if number else {}
 
     def trusts(self, name: str) -> bool:
@@ -113,11 +113,11 @@ class PeerAuthenticator:
         """Classify a peer by its name and the cluster ID that it presents (0 for none)."""
         assert self._driver is not None
         core = self._driver.core
-        log, kinship = core.log, core.kinship
-        if kinship.recognizes(number):
+        log, cluster_id = core.log, core.cluster_id
+        if cluster_id.recognizes(number):
             return Relation.VERIFIED
         known = not log.membership.members or log.names(name) or self._reaches(name)
-        if known and (kinship.may_change_to(number) or name in core.config.trusted):
+        if known and (cluster_id.may_change_to(number) or name in core.config.trusted):
             return Relation.VERIFIED
         return Relation.NAME_ONLY if known else Relation.UNKNOWN
 
@@ -126,7 +126,7 @@ class PeerAuthenticator:
         if self._driver is not None:
             core = self._driver.core
             number = _number(call.metadata.get(_CLUSTER))
-            if not (core.kinship.recognizes(number) or core.kinship.may_change_to(number) or core.config.trusted):
+            if not (core.cluster_id.recognizes(number) or core.cluster_id.may_change_to(number) or core.config.trusted):
                 call.limit_messages(_SMALL)
 
     def check(self, call: ServerStream[Any, Any], message: Message) -> Message | None:
@@ -145,10 +145,10 @@ class PeerAuthenticator:
         reason = self.gate.objection(call.peer, sender, known=known)
         if reason is None and relation is Relation.VERIFIED:
             return None
-        kinship = self._driver.core.kinship
-        if reason is None and number and not kinship.may_change_to(number):
+        cluster_id = self._driver.core.cluster_id
+        if reason is None and number and not cluster_id.may_change_to(number):
             # Also with security: a node that has proved its name can still have the log of another cluster.
-            if not kinship.may_be_superseded(number):
+            if not cluster_id.may_be_superseded(number):
                 raise self.gate.refusal(call.peer, OTHER_CLUSTER)
         elif reason is None and self.security is not None:
             return None
@@ -190,7 +190,7 @@ class PeerAuthenticator:
             return
         self._foreign.add(peer)
         driver = self._driver
-        if driver is None or driver.stopped or driver.core.kinship.replaceable:
+        if driver is None or driver.stopped or driver.core.cluster_id.replaceable:
             return
         membership = driver.core.log.membership
         if not quorum.majority_active(membership, membership.members - self._foreign):

@@ -96,10 +96,10 @@ def test_listed_raft_node_that_waits_to_be_added_does_not_prevent_bootstrap():
 
 def test_first_leader_gives_a_migrated_log_a_cluster_id():
     net = Net(3, logs=[[Entry(1, 1, b"old")]] * 3)
-    number = net.elect("a").kinship.number
+    number = net.elect("a").cluster_id.number
     assert number
     net.elect("b")
-    assert {net[name].kinship.number for name in "abc"} == {number}
+    assert {net[name].cluster_id.number for name in "abc"} == {number}
 
 
 # --- over gRPC -----------------------------------------------------------------------------------

@@ -1186,16 +1186,16 @@ def test_message_with_an_implausibly_high_term_is_dropped_and_counted(kind, term
     node = alone(log(1, 2), term=3)
     before = repr(node.core)
     assert step(node, messages(term)[kind]) == []
-    assert (repr(node.core), node.core.refusals.count) == (before, 1)
-    assert f"term {term}" in node.core.refusals.last
-    assert " 1>" in repr(node.core.refusals)
+    assert (repr(node.core), node.core.rejected_messages.count) == (before, 1)
+    assert f"term {term}" in node.core.rejected_messages.last
+    assert " 1>" in repr(node.core.rejected_messages)
 
 
 def test_raft_accepts_a_term_jump_exactly_at_the_sanity_limit():
     """An isolated node without pre-vote raises its term four times a second, possibly for years."""
     node = alone(term=3)
     [answer] = step(node, AppendEntriesRequest(3 + FURTHEST, "b", "a", 0, 0))
-    assert (answer.success, node.core.term, node.core.refusals.count) == (True, 3 + FURTHEST, 0)
+    assert (answer.success, node.core.term, node.core.rejected_messages.count) == (True, 3 + FURTHEST, 0)
 
 
 def test_cluster_keeps_committing_beside_a_member_with_an_implausible_term():
@@ -1207,7 +1207,7 @@ def test_cluster_keeps_committing_beside_a_member_with_an_implausible_term():
         net.tick(20)
     assert (core.role, core.term, core.log.commit) == (Role.LEADER, 1, 6)
     assert net["b"].log.commit == 6
-    assert core.refusals.count > 5
+    assert core.rejected_messages.count > 5
 
 
 @pytest.mark.slow
@@ -1254,12 +1254,12 @@ def test_entry_with_the_same_index_and_term_but_other_content_is_rejected(commit
     forged = Entry(1, 2, b"money for me")
     assert step(node, AppendEntriesRequest(2, "b", "a", 1, 1, (forged, Entry(2, 4, b"4")))) == []
     assert (node.core.log.entry(2).command, node.core.log.last_index) == (b"2", 3)
-    assert "same index and term" in node.core.refusals.last
+    assert "same index and term" in node.core.rejected_messages.last
     joined = replace(node.core.log.entry(2), membership=Membership.of("m"))
     assert step(node, AppendEntriesRequest(2, "b", "a", 1, 1, (joined,))) == []
-    assert node.core.refusals.count == 2
+    assert node.core.rejected_messages.count == 2
     [answer] = step(node, AppendEntriesRequest(2, "b", "a", 0, 0, log(1, 1, 2, 2)))  # as it is after a lost answer
-    assert (answer.success, answer.match, node.core.refusals.count) == (True, 4, 2)
+    assert (answer.success, answer.match, node.core.rejected_messages.count) == (True, 4, 2)
 
 
 def test_acknowledgement_beyond_the_leaders_log_is_rejected():
@@ -1269,7 +1269,7 @@ def test_acknowledgement_beyond_the_leaders_log_is_rejected():
     net.isolate("b", "c")
     step(net.nodes["a"], AppendEntriesResponse(1, "b", "a", True, match=9, log_id=2))
     assert core.progress["b"].match == 1
-    assert "index 9" in core.refusals.last
+    assert "index 9" in core.rejected_messages.last
     for number in range(8):
         core.propose(b"%d" % number)
     net.nodes["a"].collect()
@@ -1287,7 +1287,7 @@ def test_leadership_transfer_is_announced_to_all_followers():
     core.transfer_leadership("b")
     net.settle()
     assert {(order.target, order.successor) for order in net.sent(TimeoutNow)} == {("b", "b"), ("c", "b")}
-    assert "to b after term 1" in repr(net["c"]._succession)
+    assert "to b after term 1" in repr(net["c"]._transfer)
     assert net.leader() is net["b"]
 
 
@@ -1306,22 +1306,22 @@ def test_log_lists_former_members_until_it_is_compacted():
 
 def test_cluster_id_survives_leader_and_membership_changes():
     net = Net(3)
-    assert [core.kinship.number for core in map(net.__getitem__, "abc")] == [0, 0, 0]
+    assert [core.cluster_id.number for core in map(net.__getitem__, "abc")] == [0, 0, 0]
     net.found()
     core = net.elect("a")
     net.tick(5)
-    number = core.kinship.number
+    number = core.cluster_id.number
     assert 0 < number <= 2**63
-    assert " known" in repr(core.kinship)
+    assert " known" in repr(core.cluster_id)
     net.add("d")
     net.elect("b").propose_membership(Membership.of("bcd"))
     net.tick(20)
-    assert {net[name].kinship.number for name in "bcd"} == {number}
+    assert {net[name].cluster_id.number for name in "bcd"} == {number}
     assert net["b"].log.membership == Membership.of("bcd")
     other = Net(3)
     other.found()
-    other.nodes["a"].core.kinship._random = Random(5)
-    assert other.elect("a").kinship.number != number
+    other.nodes["a"].core.cluster_id._random = Random(5)
+    assert other.elect("a").cluster_id.number != number
 
 
 def test_wiped_node_accepts_a_cluster_id_only_after_peers_confirm_it():
@@ -1329,21 +1329,21 @@ def test_wiped_node_accepts_a_cluster_id_only_after_peers_confirm_it():
     net.found()
     net.elect("a")
     net.tick(5)
-    number = net["a"].kinship.number
+    number = net["a"].cluster_id.number
     node = net.nodes["c"]
     node.wipe(Membership.of("abc"))
-    kinship = node.core.kinship
-    assert "unknown" in repr(kinship)
+    cluster_id = node.core.cluster_id
+    assert "unknown" in repr(cluster_id)
     for claim in (number + 1, number):
-        assert not kinship.recognizes(claim)
+        assert not cluster_id.recognizes(claim)
         net.log.clear()
         node.core._campaign()
         net.settle()
         right = claim == number
         assert {request.claim for request in net.sent(VoteRequest, sender="c")} == {claim}
         assert {answer.claim for answer in net.sent(VoteResponse, target="c")} == {claim if right else 0}
-        assert kinship.recognizes(claim) is right
-    assert not kinship.recognizes(0)
+        assert cluster_id.recognizes(claim) is right
+    assert not cluster_id.recognizes(0)
 
 
 # --- anything ------------------------------------------------------------------------------------

@@ -90,7 +90,7 @@ def test_vote_from_a_trusted_member_without_a_durable_raft_log_is_counted():
     a = stood(replace(CONFIG, trusted=frozenset("x")))
     step(a, VoteResponse(1, "x", "a", True, keeps_log=False))
     assert a.core.role is Role.LEADER
-    assert a.core.promises.logless == set()
+    assert a.core.eligibility.logless == set()
 
 
 @pytest.mark.parametrize("trusted", ["", "x"])
@@ -169,7 +169,7 @@ def test_raft_member_that_starts_persisting_a_log_is_resent_all_entries():
     assert [(m.prev_log_index, len(m.entries)) for m in sent if m.target == "x"] == [(0, 4)]
     step(a, yes("x", 4, keeps_log=True))
     assert a.core.log.commit == 4
-    assert a.core.promises.logless == set()
+    assert a.core.eligibility.logless == set()
 
 
 @pytest.mark.parametrize("state", list(Replication))
@@ -239,16 +239,16 @@ def test_commit_index_is_the_majority_of_durable_acknowledgements(given_answers,
         if last[sender]:
             promised[sender] = max(promised[sender], match)
         assert a.core.log.commit == sorted(promised.values())[2]
-    assert a.core.promises.logless == {name for name, counts in last.items() if not counts}
+    assert a.core.eligibility.logless == {name for name, counts in last.items() if not counts}
 
 
 @pytest.mark.slow
 @given(st.frozensets(st.sampled_from(NAMES), min_size=1), st.frozensets(st.sampled_from(NAMES)))
 def test_quorum_is_possible_only_while_most_voters_persist_a_log(voters, logless):
-    promises = QuorumEligibility(frozenset())
+    eligibility = QuorumEligibility(frozenset())
     for name in logless:
-        assert not promises.counts(VoteResponse(1, name, "a", True, keeps_log=False))
-    assert promises.possible(Membership.of(voters)) == (len(voters - logless) > len(voters) / 2)
+        assert not eligibility.counts(VoteResponse(1, name, "a", True, keeps_log=False))
+    assert eligibility.possible(Membership.of(voters)) == (len(voters - logless) > len(voters) / 2)
 
 
 # --- on the wire ---------------------------------------------------------------------------------
@@ -323,7 +323,7 @@ def test_all_founding_members_count_for_quorum_after_the_first_election():
     net.tick(CONFIG.heartbeat_ticks)
     assert new(net) == set()
     assert (core.log.last_index, core.log.commit) == (1, 1)
-    assert core.promises.newcomers == set()
+    assert core.eligibility.newcomers == set()
 
 
 def test_majority_bootstraps_a_cluster_and_a_late_founder_catches_up():
@@ -383,12 +383,12 @@ def test_wiped_node_does_not_count_for_commit_until_it_has_caught_up():
     net.settle()
     net.tick(CONFIG.heartbeat_ticks)
     assert core.progress["c"].match == core.log.last_index
-    assert (core.log.commit, core.promises.newcomers, new(net)) == (3, {"c"}, {"c"})
+    assert (core.log.commit, core.eligibility.newcomers, new(net)) == (3, {"c"}, {"c"})
     with pytest.raises(ProposalDropped):
         core.transfer_leadership("c")
     net.heal()
     net.tick(CONFIG.heartbeat_ticks * 2)
-    assert (core.log.commit, core.promises.newcomers, new(net)) == (core.log.last_index, set(), set())
+    assert (core.log.commit, core.eligibility.newcomers, new(net)) == (core.log.last_index, set(), set())
     net.isolate("b")
     core.propose(b"4")
     net.settle()
@@ -403,7 +403,7 @@ def test_wiped_node_catches_up_from_a_snapshot_after_compaction():
     net.tick(30)
     assert net["c"].log.snapshot.index == 4
     assert new(net) == set()
-    assert core.promises.newcomers == set()
+    assert core.eligibility.newcomers == set()
 
 
 def test_wiped_node_cannot_help_a_deposed_leader_commit():
@@ -449,7 +449,7 @@ def test_late_acknowledgements_from_before_a_disk_wipe_are_ignored():
     for answer in late:
         core.step(answer)
     assert core.progress["c"].match == 0
-    assert core.promises.newcomers == {"c"}
+    assert core.eligibility.newcomers == {"c"}
     net.heal()
     net.tick(30)
     assert (new(net), core.log.commit) == (set(), core.log.last_index)
@@ -464,13 +464,13 @@ def test_leader_stops_tracking_a_wiped_member_once_it_is_removed():
     net.tick(CONFIG.heartbeat_ticks, "a")
     net.heal()
     net.tick(1)
-    core.promises.update("c", newcomer=True)
+    core.eligibility.update("c", newcomer=True)
     core.propose_membership(Membership.of("ab"))
     net.settle()
     net.isolate("c")
     net.tick(CONFIG.election_ticks * 3)
     assert "c" not in core.progress
-    assert core.promises.newcomers == set()
+    assert core.eligibility.newcomers == set()
 
 
 # --- a node that joins ---------------------------------------------------------------------------
@@ -484,9 +484,9 @@ def test_new_learner_counts_as_caught_up_only_after_a_heartbeat_round():
     net.nodes["d"].wipe(Membership())
     core.propose_membership(Membership.of("abc", "d"))
     net.settle()
-    assert not core.electorate.has_caught_up("d")
+    assert not core.tracker.has_caught_up("d")
     net.tick(CONFIG.heartbeat_ticks)
-    assert core.electorate.has_caught_up("d")
+    assert core.tracker.has_caught_up("d")
     assert new(net) == set()
 
 

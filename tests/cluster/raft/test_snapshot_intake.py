@@ -51,7 +51,7 @@ async def node(directory, **settings):
     async with running("a", storage=storage, config=replace(CONFIG, **settings)) as cluster:
         member = await cluster.leader()
         await member.kv.put("x", 1)
-        number = member.consensus._driver.core.kinship.number
+        number = member.consensus._driver.core.cluster_id.number
         async with Channel(member.address) as channel:
             options = {"metadata": {"orbit-raft-cluster": str(number)}, "timeout": HANG}
             yield member, RaftConsensusStub(channel), options

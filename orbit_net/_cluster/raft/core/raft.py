@@ -10,6 +10,7 @@ Sections (§) refer to the extended Raft paper by Ongaro and Ousterhout; "thesis
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.public import set_module
@@ -161,7 +162,7 @@ class ElectionTimer:
         return self.elapsed >= self._stretch * self._config.election_ticks
 
     @property
-    def forsaken(self) -> bool:
+    def is_long_outage(self) -> bool:
         """Whether there has been no leader for many election timeouts."""
         return self._clock - self._led >= _OUTAGE_TIMEOUTS * self._config.election_ticks
 
@@ -200,8 +201,9 @@ class RaftCore:
         self.progress: dict[str, Progress] = {}
         """On a leader, the replication state of the other members, including those just removed."""
         self.transferee: str | None = None
-        self.promises = QuorumEligibility(self.config.trusted)
-        self.kinship, self.refusals = ClusterId(log, random), RejectedMessages()
+        self.eligibility = QuorumEligibility(self.config.trusted)
+        self.cluster_id = ClusterId(log, random)
+        self.rejected_messages = RejectedMessages()
         self._bootstrap = Bootstrap(self.config)
         self.now = 0.0
         """The time in ticks, used for the leader lease. A driver sets it from a clock, since ticks stop during
@@ -211,7 +213,7 @@ class RaftCore:
         self._persisting: HardState | None = None  # being persisted
         self._votes: dict[str, bool] = {}
         self._forced = False  # this election is a leadership transfer
-        self._succession = LeadershipTransfer(node_id)
+        self._transfer = LeadershipTransfer(node_id)
         self._timer = ElectionTimer(self.config, random)
         self._since_heartbeat = 0
         self._uncommitted = 0  # bytes
@@ -219,10 +221,18 @@ class RaftCore:
         self._rounds = Rounds(self.config.election_ticks)
         self._lease_lost = False
         self._replicator = Replicator(node_id, self.term, log, self.progress, self.config)
-        self.electorate = ProgressTracker(node_id, log, self.progress, self.promises, self.refusals, self.config)
+        self.tracker = ProgressTracker(
+            node_id, log, self.progress, self.eligibility, self.rejected_messages, self.config
+        )
         self._dirty = False  # the leader may have something to send
         self._messages: list[Message] = []
         self._after_persist: list[Message] = []
+
+    # The original names of four attributes.
+    kinship = property(attrgetter("cluster_id"))
+    promises = property(attrgetter("eligibility"))
+    electorate = property(attrgetter("tracker"))
+    refusals = property(attrgetter("rejected_messages"))
 
     # --- local requests --------------------------------------------------------------------------
 
@@ -261,8 +271,8 @@ class RaftCore:
                 or ``target`` has no voter.
         """
         self._require_leader(writes=True)
-        if self.electorate.obstacle is not None:
-            raise ProposalDropped(self.electorate.obstacle)
+        if self.tracker.obstacle is not None:
+            raise ProposalDropped(self.tracker.obstacle)
         if not target.voters or target.joint:
             raise ProposalDropped("the new membership must have a voter and must not be joint")
         return self._append(command, self.log.membership.towards(target), timestamp)
@@ -274,7 +284,7 @@ class RaftCore:
         the leader.
         """
         self._require_leader()
-        self._reads.ask(token, early=self.log.commit < self.electorate.start)
+        self._reads.ask(token, early=self.log.commit < self.tracker.start)
 
     def transfer_leadership(self, target: str) -> None:
         """Transfer leadership to a voter, which starts an election as soon as it has caught up (thesis §3.10).
@@ -283,7 +293,7 @@ class RaftCore:
         :class:`NotLeader`, or :class:`ProposalDropped` unless ``target`` is another voter that counts towards quorums.
         """
         self._require_leader(writes=True)
-        if target == self.id or not self.log.membership.is_voter(target) or target in self.promises.discounted:
+        if target == self.id or not self.log.membership.is_voter(target) or target in self.eligibility.discounted:
             raise ProposalDropped(f"cannot transfer leadership to {target}: it is not another voter with a durable log")
         self.transferee = target
         self._timer.elapsed = 0
@@ -309,7 +319,7 @@ class RaftCore:
         self.log.compact(snapshot, keep)
 
     def _require_leader(self, *, writes: bool = False) -> None:
-        self.promises.require(self.log.membership, self.leader)
+        self.eligibility.require(self.log.membership, self.leader)
         if self.role is not Role.LEADER:
             raise NotLeader(self.leader)
         if writes and self.transferee is not None:
@@ -317,7 +327,7 @@ class RaftCore:
 
     def _append(self, command: bytes, membership: Membership | None, timestamp: int = 0, context: Context = ()) -> int:
         """Append to the leader's own log."""
-        membership = membership and self.kinship.sign(membership)
+        membership = membership and self.cluster_id.sign(membership)
         entry = Entry(self.term, self.log.last_index + 1, command, membership, timestamp, context)
         self.log.append((entry,))
         if membership is not None:
@@ -352,15 +362,15 @@ class RaftCore:
             self._timer.elapsed = 0
             self.transferee = None
             self._check_quorum()
-        if self.role is Role.LEADER and self.promises.newcomers and self.transferee is None:
-            if self.electorate.admit_newcomers():
+        if self.role is Role.LEADER and self.eligibility.newcomers and self.transferee is None:
+            if self.tracker.admit_newcomers():
                 self._append(b"", None)
             self._dirty = True
             self._maybe_commit()
 
     def _check_quorum(self) -> None:
         """Step down without a majority (thesis §6.2), and stop replicating to members whose removal is committed."""
-        if not self.electorate.is_heard() and self.config.check_quorum:
+        if not self.tracker.is_heard() and self.config.check_quorum:
             self._become_follower(self.term, None)
         elif self.log.membership_index <= self.log.commit:
             for peer in self.progress.keys() - self.log.membership.members:
@@ -376,7 +386,7 @@ class RaftCore:
             self._dirty = False
         if self.role is not Role.FOLLOWER:
             self._timer.restart()
-            self.promises.newcomers = frozenset()  # only candidates and leaders track newcomers
+            self.eligibility.newcomers = frozenset()  # only candidates and leaders track newcomers
         if term > self.term:
             self.term, self.vote = term, None
         self.role, self.leader = Role.FOLLOWER, leader
@@ -385,7 +395,7 @@ class RaftCore:
         """Start an election (§5.2), with a pre-vote first (thesis §9.6) unless ``forced``."""
         self._timer.restart()
         self.leader = None
-        self.promises.newcomers = frozenset({self.id}) if self.newcomer else frozenset()
+        self.eligibility.newcomers = frozenset({self.id}) if self.newcomer else frozenset()
         self._forced = forced
         # A node with empty storage always asks first: the responses show whether the cluster exists already.
         if (self.config.pre_vote or self._blank) and not forced:
@@ -406,7 +416,7 @@ class RaftCore:
         self._request_votes(self.term, self._after_persist)
 
     def _request_votes(self, term: int, outbox: list[Message]) -> None:
-        pre_vote, stamp, claim = self.role is Role.PRE_CANDIDATE, self._timer.stamp(), self.kinship.claim
+        pre_vote, stamp, claim = self.role is Role.PRE_CANDIDATE, self._timer.stamp(), self.cluster_id.claim
         outbox += [
             VoteRequest(term, self.id, peer, *self.log.end, pre_vote, self._forced, stamp, claim=claim)
             for peer in sorted(self.log.voters - {self.id})
@@ -416,7 +426,7 @@ class RaftCore:
         self._votes.setdefault(voter, granted)
         # If A and B committed an entry that C lacks, B loses its disk and A is down, then B and C must not elect C. In
         # a new cluster, where no log has entries, B's vote counts normally.
-        votes = self.promises.weigh(self._votes, self.log.voters) if self.log.last_index else self._votes
+        votes = self.eligibility.weigh(self._votes, self.log.voters) if self.log.last_index else self._votes
         verdict = quorum.verdict(self.log.membership, votes)
         if verdict is Verdict.LOST:
             self._become_follower(self.term, None)
@@ -439,7 +449,7 @@ class RaftCore:
             return True
         # A node of 3c412de does not report its log; it only rejects the candidate.
         rejected = {voter for voter, granted in self._votes.items() if not granted}
-        return not self._bootstrap.waiting and rejected <= self.promises.newcomers
+        return not self._bootstrap.waiting and rejected <= self.eligibility.newcomers
 
     def _settle_peer(self, peer: str) -> None:
         """Stop waiting for a peer that gives no vote, and count the votes again."""
@@ -456,13 +466,15 @@ class RaftCore:
         self._lease_lost = False
         log, self.progress = self.log, {}
         self._replicator = Replicator(self.id, self.term, log, self.progress, self.config)
-        self.promises.newcomers = frozenset()
-        self.electorate = ProgressTracker(self.id, log, self.progress, self.promises, self.refusals, self.config)
+        self.eligibility.newcomers = frozenset()
+        self.tracker = ProgressTracker(
+            self.id, log, self.progress, self.eligibility, self.rejected_messages, self.config
+        )
         self._track_members()
         # §8: a no-op in the new term commits the entries of earlier leaders. The very first one carries the membership,
         # so that a node which restarts with an empty log learns it and can campaign. It also carries the cluster ID, so
         # a log that has none yet gets one in the same way.
-        self._append(b"", None if log.last_index and self.kinship.number else log.membership)
+        self._append(b"", None if log.last_index and self.cluster_id.number else log.membership)
         self._since_heartbeat = 0
 
     def _track_members(self) -> None:
@@ -476,7 +488,9 @@ class RaftCore:
     def step(self, message: Message) -> None:
         """Process a message from another node. Messages may be lost, delayed, duplicated or reordered."""
         if message.term > self.term:
-            if self.refusals.leaps(message.sender, message.term, self.term, forsaken=self._timer.forsaken):
+            if self.rejected_messages.leaps(
+                message.sender, message.term, self.term, is_long_outage=self._timer.is_long_outage
+            ):
                 return
             if isinstance(message, VoteRequest):
                 if self._lease_forbids(message):
@@ -507,7 +521,7 @@ class RaftCore:
                 self._accept_leader(message.sender)
                 self._answer_append(message, self._after_persist, **install(self.log, message.snapshot))
             case _:  # TimeoutNow, from this term's leader or from the local application
-                asked = message.sender in (self.leader, self.id) and self._succession.hear(message)
+                asked = message.sender in (self.leader, self.id) and self._transfer.hear(message)
                 # No pre-vote: the other members still have a leader and would deny it.
                 if asked and self.role is not Role.LEADER and self.id in self.log.voters:
                     self._campaign(forced=True)
@@ -517,14 +531,14 @@ class RaftCore:
         # A node of Orbit-RS has no pre-vote: after a pause it raises its term. No majority needs it, so it is ignored.
         if self.leader is None or not isinstance(message, VoteResponse | AppendEntriesResponse):
             return False
-        return not self.promises.counts(message)
+        return not self.eligibility.counts(message)
 
     def _lease_forbids(self, request: VoteRequest) -> bool:
         """Return whether to deny a vote because a leader was in contact within the minimum election timeout (§6)."""
         # A node that was removed during a partition never learns of it. It campaigns in ever higher terms and would
         # depose every leader, so a node with a live leader does not even adopt the term. The leader lease relies on the
         # same rule (thesis §6.4.1). A leadership transfer is exempt.
-        if not self.config.check_quorum or self._succession.includes(request):
+        if not self.config.check_quorum or self._transfer.includes(request):
             return False
         return self._timer.leased or (self.leader is not None and self._timer.recent)
 
@@ -549,10 +563,10 @@ class RaftCore:
         free = self.vote == request.sender or (self.vote is None and self.leader is None)
         # A logless candidate is denied: as leader it would never replicate an entry.
         granted = (
-            self.promises.counts(request)
+            self.eligibility.counts(request)
             and (request.last_log_index > 0 or self._may_found(request.sender))
             # A response can raise the term without ending the lease.
-            and (self._succession.includes(request) or not self._timer.leased)
+            and (self._transfer.includes(request) or not self._timer.leased)
             and (free or (request.pre_vote and request.term > self.term))
             and self.log.up_to_date(request.last_log_index, request.last_log_term)
         )
@@ -574,7 +588,7 @@ class RaftCore:
         # A granted pre-vote has the candidate's next term; every other response has ours.
         term = request.term if granted else self.term
         about = request.pre_vote, request.context
-        claim = request.claim if self.kinship.includes(request.claim) else 0
+        claim = request.claim if self.cluster_id.includes(request.claim) else 0
         # A pre-vote is not binding, so it need not wait for the disk.
         outbox = self._messages if request.pre_vote and self._settled else self._after_persist
         has_log = self.log.last_index > 0 and not request.last_log_index
@@ -585,7 +599,7 @@ class RaftCore:
         )
 
     def _learn(self, response: VoteResponse) -> None:
-        self.kinship.confirm(response.claim)
+        self.cluster_id.confirm(response.claim)
         self._bootstrap.record(response.sender, has_log=response.has_log)
         # Once there is a leader, a late response (from a paused node, say) has not delayed any election.
         if self.leader is None:
@@ -593,7 +607,7 @@ class RaftCore:
 
     def _on_vote_response(self, response: VoteResponse) -> None:
         self._learn(response)
-        if not self.promises.counts(response):
+        if not self.eligibility.counts(response):
             self._settle_peer(response.sender)
             return
         asked = Role.PRE_CANDIDATE if response.pre_vote else Role.CANDIDATE
@@ -601,7 +615,7 @@ class RaftCore:
         current = not (response.pre_vote and response.granted) or response.term == self.term + 1
         if self.role is asked and current:
             self._bootstrap.settle(response.sender)
-            self.promises.update(response.sender, newcomer=response.newcomer)
+            self.eligibility.update(response.sender, newcomer=response.newcomer)
             self._count_vote(response.sender, granted=response.granted)
 
     def _accept_leader(self, leader: str) -> None:
@@ -612,10 +626,12 @@ class RaftCore:
 
     def _on_append(self, request: AppendEntriesRequest) -> None:
         if not request.keeps_log:
-            self.promises.counts(request)
+            self.eligibility.counts(request)
         log, answer = self.log, match_entries(self.log, request)
         if answer is None:
-            self.refusals.add(request.sender, "sent entries that differ from local ones with the same index and term")
+            self.rejected_messages.add(
+                request.sender, "sent entries that differ from local ones with the same index and term"
+            )
             return
         if self.newcomer:
             # This node may have voted in this term and lost the record. Vote for the winner, so that it cannot vote
@@ -637,14 +653,14 @@ class RaftCore:
 
     def _on_append_response(self, response: AppendEntriesResponse) -> None:
         progress = self.progress.get(response.sender)
-        if progress is None or not self.electorate.hear(response):
+        if progress is None or not self.tracker.hear(response):
             return
-        promised = self.promises.counts(response)
+        promised = self.eligibility.counts(response)
         if promised:
             progress.active = True
             progress.acked = max(progress.acked, response.context)
             if self._reads:
-                self._reads.confirm(self.electorate.answered(self._rounds.number))
+                self._reads.confirm(self.tracker.answered(self._rounds.number))
         if not response.success:
             hint = self.log.conflict(response.match, response.match_term)
             if progress.reject(response.rejected, hint):
@@ -664,7 +680,7 @@ class RaftCore:
     def _maybe_commit(self) -> None:
         """Advance the commit index to the highest entry of this term that a majority has stored (§5.4.2)."""
         log = self.log
-        index = self.electorate.stored()
+        index = self.tracker.stored()
         # Figure 8: an entry of an earlier term can still be overwritten although a majority has it. It is safe only
         # once an entry of the current term is on a majority too.
         if index <= log.commit or log.term(index) != self.term:
@@ -692,16 +708,16 @@ class RaftCore:
         # round that starts after the read proves that it is. One round serves all pending reads.
         tokens, self._reads.fresh = self._reads.fresh, []
         lease = self.config.lease_reads and not self._lease_lost
-        lease = lease and self._rounds.lease_holds(self.electorate.answered(self._rounds.number), self.now)
+        lease = lease and self._rounds.lease_holds(self.tracker.answered(self._rounds.number), self.now)
         if not lease:
             self._send_heartbeats()
         for token in tokens:
             self._reads.add(token, self.log.commit, self._rounds.number)
-        self._reads.confirm(self._rounds.number if lease else self.electorate.answered(self._rounds.number))
+        self._reads.confirm(self._rounds.number if lease else self.tracker.answered(self._rounds.number))
 
     def _finish_transfer(self, target: str) -> None:
         if self.progress[target].match == self.log.last_index:
-            self._messages += self._succession.begin(self.term, target, self.progress)
+            self._messages += self._transfer.begin(self.term, target, self.progress)
             self._lease_lost = True  # voters will not respect the lease in the election that follows
 
     def _send_heartbeats(self) -> None:

@@ -27,15 +27,15 @@ class RejectedMessages:
         self.count += 1
         self.last = f"{sender} {reason}"
 
-    def leaps(self, sender: str, term: int, own: int, *, forsaken: bool) -> bool:
+    def leaps(self, sender: str, term: int, own: int, *, is_long_outage: bool) -> bool:
         """Return whether ``term`` is too far ahead of ``own`` to adopt, and record it if so.
 
-        One faulty node must not exhaust the cluster's terms. After a long time without a leader (``forsaken``), the
-        quorum may depend on that node, so its term is adopted if at least half of the range remains.
+        One faulty node must not exhaust the cluster's terms. After a long time without a leader (``is_long_outage``),
+        the quorum may depend on that node, so its term is adopted if at least half of the range remains.
         """
         if term - own <= FURTHEST and term < HIGHEST:
             return False
-        if forsaken and term < HIGHEST // 2:
+        if is_long_outage and term < HIGHEST // 2:
             return False
         self.add(sender, f"sent term {term}, but the local term is {own}")
         return True

@@ -212,15 +212,15 @@ class Progress:
 class ProgressTracker:
     """Quorum decisions over the followers' progress, for one term of the leader ``node``."""
 
-    __slots__ = ("_config", "_log", "_node", "_progress", "_promises", "_refusals", "start")
+    __slots__ = ("_config", "_eligibility", "_log", "_node", "_progress", "_rejected_messages", "start")
 
     def __init__(
         self,
         node: str,
         log: RaftLog,
         progress: Mapping[str, Progress],
-        promises: QuorumEligibility,
-        refusals: RejectedMessages,
+        eligibility: QuorumEligibility,
+        rejected_messages: RejectedMessages,
         config: CoreConfig,
     ) -> None:
         self._node = node
@@ -228,8 +228,8 @@ class ProgressTracker:
         """The index of the first entry of this term."""
         self._log = log
         self._progress = progress
-        self._promises = promises
-        self._refusals = refusals
+        self._eligibility = eligibility
+        self._rejected_messages = rejected_messages
         self._config = config
 
     # --- majorities ------------------------------------------------------------------------------
@@ -257,7 +257,7 @@ class ProgressTracker:
     def _agree(self, members: set[str]) -> bool:
         """Return whether ``members`` and the leader form a quorum, discounting newcomers."""
         votes = dict.fromkeys(members | {self._node}, True)
-        counted = self._promises.weigh(votes, self._log.voters)
+        counted = self._eligibility.weigh(votes, self._log.voters)
         return quorum.verdict(self._log.membership, counted) is Verdict.WON
 
     # --- newcomers -------------------------------------------------------------------------------
@@ -270,7 +270,9 @@ class ProgressTracker:
         progress = self._progress[response.sender]
         last = self._log.last_index
         if response.match > last:
-            self._refusals.add(response.sender, f"acknowledged index {response.match}, but the log ends at {last}")
+            self._rejected_messages.add(
+                response.sender, f"acknowledged index {response.match}, but the log ends at {last}"
+            )
             return False
         if progress.told and response.log_id == progress.log_id and not response.newcomer:
             return True  # the common case
@@ -279,7 +281,7 @@ class ProgressTracker:
         # Under the cluster's first leader, a new log cannot have replaced one that acknowledged anything earlier.
         if not response.newcomer or (self.start == 1 and not progress.gone):
             progress.admit(told=not response.newcomer)
-        self._promises.update(response.sender, newcomer=not progress.admitted)
+        self._eligibility.update(response.sender, newcomer=not progress.admitted)
         return True
 
     def admit_newcomers(self) -> bool:
@@ -289,17 +291,17 @@ class ProgressTracker:
         is admitted only once an entry appended after its new log was seen is stored both on N and on a majority without
         N. Any node that lacks this entry cannot be elected, and any node that has it also has all that N lost.
         """
-        for peer in self._promises.newcomers:
+        for peer in self._eligibility.newcomers:
             progress = self._progress.get(peer)
             if progress is None:
-                self._promises.update(peer, newcomer=False)
+                self._eligibility.update(peer, newcomer=False)
                 continue
             if progress.proof > self._log.last_index:
                 return True
             holders = {other for other, one in self._progress.items() if one.match >= progress.proof}
             if peer in holders and self._log.stable >= progress.proof and self._agree(holders):
                 progress.admit(told=False)
-                self._promises.update(peer, newcomer=False)
+                self._eligibility.update(peer, newcomer=False)
         return False
 
     # --- membership changes ----------------------------------------------------------------------

@@ -127,14 +127,14 @@ async def test_append_with_a_wrong_or_malformed_cluster_id_is_denied(security):
             answer = await scene.call(scene.stub.append_entries, heartbeat("a", 9), metadata=metadata)
             assert answer is Status.PERMISSION_DENIED
         # The others are asked whether it is right when this node stands for election, and they say no.
-        kinship = scene.victim.consensus._driver.core.kinship
-        kinship.confirm(0)
-        assert not kinship.includes(1)
+        cluster_id = scene.victim.consensus._driver.core.cluster_id
+        cluster_id.confirm(0)
+        assert not cluster_id.includes(1)
 
 
 async def test_responses_to_an_outsider_never_reveal_the_cluster_id(security):
     async with attacked(security) as scene:
-        number = scene.victim.consensus._driver.core.kinship.number
+        number = scene.victim.consensus._driver.core.cluster_id.number
         assert number > 0
         answers = [
             await scene.call(scene.stub.request_vote, VoteRequestProto(term=9, candidate_id="a", claim=5)),

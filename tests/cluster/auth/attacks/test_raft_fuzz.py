@@ -177,7 +177,7 @@ async def test_fuzzed_raft_messages_with_the_cluster_id_never_crash_the_process(
         leader = await cluster.leader()
         await leader.kv.put("money", 100)
         await until(lambda: all(member.store.values == {"money": 100} for member in cluster))
-        number = leader.consensus._driver.core.kinship.number
+        number = leader.consensus._driver.core.cluster_id.number
         async with Channel(cluster["b"].address) as channel:
             scene = Scene(cluster, RaftConsensusStub(channel))
             await lie(scene, seed, 300, metadata={"orbit-raft-cluster": str(number)})

@@ -84,13 +84,13 @@ BUGS = {
     "an acknowledgement is sent before its sync": Bug(
         RaftCore, "_answer_append", "outbox.append", "self._messages.append"
     ),
-    "an answer to a heartbeat promises what is not stored": Bug(
+    "an answer to a heartbeat eligibility what is not stored": Bug(
         RaftCore, "_on_append", 'min(answer["match"], log.stable)', 'answer["match"]'
     ),
     "a snapshot that is being stored counts as stored": Bug(
         RaftCore, "_on_append", " and not log.installing", "", SNAPSHOTS
     ),
-    "the driver sends promises before they are stored": Bug(
+    "the driver sends eligibility before they are stored": Bug(
         Driver,
         "_persist",
         "self._writer.submit(write, written)",
@@ -185,12 +185,12 @@ BUGS = {
     "a leader that a node has never heard of is refused": Bug(
         PeerAuthenticator,
         "relation",
-        "if kinship.recognizes(number):",
-        "if kinship.recognizes(number) and log.names(name):",
+        "if cluster_id.recognizes(number):",
+        "if cluster_id.recognizes(number) and log.names(name):",
         ABSENCES,
     ),
     "nobody asks whether the number of the cluster is right": Bug(
-        RaftCore, "_learn", "self.kinship.confirm(response.claim)", "pass", ABSENCES, seed=37
+        RaftCore, "_learn", "self.cluster_id.confirm(response.claim)", "pass", ABSENCES, seed=37
     ),
     "each change of the members has another number": Bug(ClusterId, "sign", "self.number or ", "", CHANGES),
     # --- lost disks
@@ -201,16 +201,20 @@ BUGS = {
         ProgressTracker, "hear", "(self.start == 1 and not progress.gone)", "True", LOSSES
     ),
     "the first entry does not name the members": Bug(
-        RaftCore, "_become_leader", "None if log.last_index and self.kinship.number else log.membership", "None", LOSSES
+        RaftCore,
+        "_become_leader",
+        "None if log.last_index and self.cluster_id.number else log.membership",
+        "None",
+        LOSSES,
     ),
     # --- reads
     "a read asks no majority": Bug(
-        RaftCore, "_begin_reads", "if lease else self.electorate.answered(self._rounds.number)", "", RIVALS
+        RaftCore, "_begin_reads", "if lease else self.tracker.answered(self._rounds.number)", "", RIVALS
     ),
     "a new leader reads before it knows what is committed": Bug(
         RaftCore,
         "read_index",
-        "early=self.log.commit < self.electorate.start",
+        "early=self.log.commit < self.tracker.start",
         "early=False",
     ),
     "a read is answered before its index is applied": Bug(

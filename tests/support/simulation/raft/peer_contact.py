@@ -35,19 +35,19 @@ class PeerContact:
         counts = leader is not None and (core.config.lease_reads or leader[1] == core.term)
         # A duplicate request gets the original response, regardless of the current leader.
         again = message.term == core.term and core.vote == message.sender
-        promises, self._commit = len(core._after_persist), core.log.commit
+        pending, self._commit = len(core._after_persist), core.log.commit
         self._step(message)
         if isinstance(message, AppendEntriesRequest | InstallSnapshot):
             if message.term == core.term:
                 self._leader = now, core.term
-                self._check_proven(message, core._after_persist[promises:])
+                self._check_proven(message, core._after_persist[pending:])
         elif isinstance(message, AppendEntriesResponse):
             self._others[message.sender] = now
         elif isinstance(message, VoteResponse):
             if message.granted and not message.pre_vote:
                 self._votes.add((message.term, message.sender))
         elif isinstance(message, VoteRequest) and core.config.check_quorum and not message.transfer:
-            granted = any(promise.granted for promise in core._after_persist[promises:])
+            granted = any(promise.granted for promise in core._after_persist[pending:])
             if granted and counts and not again and now - leader[0] < core.config.election_ticks:
                 self._broke(InvariantViolation(f"{self._name} voted despite a live leader: {message}"))
 
