@@ -310,7 +310,7 @@ class OrbitNode(Openable):
         for feature in self._parts.features:
             feature.start(self._tasks)
         if self._parts.store.guard is not None:
-            self._tasks.start_soon(self._parts.store.guard.run, self._store_host)
+            self._tasks.start_soon(self._store_host.run, self._parts.store.guard)
         self._tasks.start_soon(self._join, info)
         self._tasks.start_soon(self._parts.unhosted.run)
         self._tasks.start_soon(publish_checks, self._parts, self._readiness)

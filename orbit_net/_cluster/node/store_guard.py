@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import anyio
 from anyio import to_thread
@@ -32,10 +32,9 @@ from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
     from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.node.store_host import StoreHost
     from orbit_net._cluster.state.batching import BatchedStore
     from orbit_net._cluster.state.store import Due, Record, Write
     from orbit_net.model import NodeId
@@ -61,6 +60,15 @@ _ONE_ROLLBACK: Final = 10.0
 """Seconds in which further lost saves count as the same rollback."""
 _SHOWN: Final = 3_600.0
 """Seconds for which status reports show a rollback."""
+
+
+class HostActions(NamedTuple):
+    """The actions that a node lets its guard take. ``StoreHost`` describes them."""
+
+    peer_stores: Callable[[], Awaitable[dict[str, StoreClaim | None]]]
+    reload_actors: Callable[[], Awaitable[None]]
+    checked: Callable[..., Awaitable[None]]
+    watch_outages: Callable[[], Coroutine[Any, Any, None]]
 
 
 class StoreGuard:
@@ -217,20 +225,20 @@ class StoreGuard:
         with suppress(StorageError):
             await self._wait_valid(StorageError)
 
-    async def run(self, host: StoreHost) -> None:
+    async def run(self, host: HostActions) -> None:
         """Check the store from its first use until cancelled."""
         while not self.is_active:
             await self._wake.wait()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._run_slow_checks, host)
-            tasks.start_soon(host.watch_outages, self)
+            tasks.start_soon(host.watch_outages)
             while True:
                 await self._check(host)
                 with anyio.move_on_after(_INTERVAL):
                     while self._wanted <= self._finished:
                         await self._wake.wait()
 
-    async def _run_slow_checks(self, host: StoreHost) -> None:
+    async def _run_slow_checks(self, host: HostActions) -> None:
         """Poll the peers, and test a write after a failed save or load. Requests do not wait for either."""
         polled = self._clock()
         while True:
@@ -243,7 +251,7 @@ class StoreGuard:
 
     # --- one check -------------------------------------------------------------------------------
 
-    async def _check(self, host: StoreHost) -> None:
+    async def _check(self, host: HostActions) -> None:
         self._started += 1
         lost, started = None, self._clock()
         try:
@@ -266,7 +274,7 @@ class StoreGuard:
             await self._poll_peers(host)
         await host.checked(withdraw=not self._is_serving and any(one.is_serving for one in self._peers.values()))
 
-    async def _verify(self, host: StoreHost) -> str | None:
+    async def _verify(self, host: HostActions) -> str | None:
         """Return the evidence of a rollback, if any. Raises :class:`WrongStore`, and the errors of the store."""
         recorded, lost = self._recorded, None  # before the read, since a test write may raise the generation
         found = await self._identify(host)
@@ -292,7 +300,7 @@ class StoreGuard:
         await self._write()
         return lost
 
-    async def _identify(self, host: StoreHost) -> Identity:
+    async def _identify(self, host: HostActions) -> Identity:
         """Return the store's identity if the node may use the store. A new cluster's store is given one."""
         try:
             await self._check_file()
@@ -338,7 +346,7 @@ class StoreGuard:
             raise WrongStore(f"{self._file} was replaced while the node was running: restart the node")
         self._inode = inode
 
-    async def _poll_peers(self, host: StoreHost) -> None:
+    async def _poll_peers(self, host: HostActions) -> None:
         """Update the peers' claims. A rejecting node keeps those of serving peers, in case they go down."""
         kept = {name: one for name, one in self._peers.items() if one.is_serving and not self._is_serving}
         claims = {**kept, **await host.peer_stores()}
@@ -363,7 +371,7 @@ class StoreGuard:
         self._verified = [] if lost else latest
         return min(lost, default=None)
 
-    async def _reload(self, host: StoreHost) -> None:
+    async def _reload(self, host: HostActions) -> None:
         self._valid_until = -inf
         self._reloads += 1
         await host.reload_actors()

@@ -7,6 +7,7 @@ and deactivating its actors. Ownership thus moves as after any deactivation, and
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -17,6 +18,7 @@ from orbit_net._cluster.directory.placement import can_host
 from orbit_net._cluster.node.directories import JoinedDirectory
 from orbit_net._cluster.node.peer_probe import peer_channels, peer_stores, store_reports
 from orbit_net._cluster.node.schemas import schemas_of
+from orbit_net._cluster.node.store_guard import HostActions
 from orbit_net._cluster.node.store_rules import Outage, next_outage, outage_grace
 from orbit_net.model import AddressableReference, NoKey
 
@@ -51,6 +53,11 @@ class StoreHost:
     def _durable_types(self) -> Collection[str]:
         registry = self._parts.actor_parts.registry
         return () if registry is None else registry.durable_types
+
+    async def run(self, guard: StoreGuard) -> None:
+        """Run the guard until cancelled."""
+        watch_outages = partial(self.watch_outages, guard)
+        await guard.run(HostActions(self.peer_stores, self.reload_actors, self.checked, watch_outages))
 
     def set_joined(self) -> None:
         """Record that the directory lists the other nodes."""
