@@ -7,14 +7,14 @@ import inspect
 from contextlib import suppress
 from functools import cached_property, partial
 from inspect import Parameter
-from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, get_args, get_origin
 
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is_typed
 from orbit_net._cluster.actors.durable.classes import hints_of, is_message
 from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
+from orbit_net._cluster.actors.durable.leaves import leaves_of
 from orbit_net._cluster.actors.durable.rebuilt import marking_rebuilt
-from orbit_net._cluster.actors.durable.samples import leaves_of
 from orbit_net._cluster.actors.durable.state import StateCodec
 from orbit_net._cluster.actors.durable.tags import inlined
 from orbit_net._cluster.actors.durable.unions import FOR_OLD_PROXY
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from orbit_net._cluster.actors.durable.header import Header
+    from orbit_net._cluster.actors.durable.leaves import Leaves
     from orbit_net._cluster.actors.durable.state import StoredState
     from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
-    from orbit_net._cluster.actors.durable.upgrade_steps import Gap
 
 TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
@@ -144,6 +144,22 @@ class MethodDefinition:
         }
 
 
+class GapCheck(NamedTuple):
+    """Stops the records that an upgrade step of ``version`` has left unconverted. The schema check supplies it.
+
+    Attributes:
+        version: The version whose upgrade step is missing or incomplete.
+        is_unconverted: Judges a record by its values before that step and afterwards.
+        waits_for_last_step: Whether a later step may still convert the values, so that the judgement comes at the end.
+        message: The error for such a record.
+    """
+
+    version: int
+    is_unconverted: Callable[[Leaves, Leaves], bool]
+    waits_for_last_step: bool
+    message: str
+
+
 class ActorDefinition:
     """The state and methods of one class. Raises :class:`ConfigurationError` for an unsupported state type."""
 
@@ -155,8 +171,8 @@ class ActorDefinition:
         self.has_hook = sum("upgrade_state" in vars(base) for base in actor_class.__mro__) > 1
         """Whether the class overrides ``upgrade_state``."""
         self.is_strict = actor_class.strict_upgrades is True
-        self.gaps: Sequence[tuple[Gap, str]] = ()
-        """The conversions that the hook lacks, with their messages. They depend on the store, so set them on a copy."""
+        self.gaps: Sequence[GapCheck] = ()
+        """A check for each conversion that the hook lacks. They depend on the store, so set them on a copy."""
         self._methods: dict[str, MethodDefinition] = {}
         name = actor_class.__name__
         if type(self.version) is not int or self.version < 1:
@@ -201,18 +217,18 @@ class ActorDefinition:
         return marking_rebuilt(partial(self._upgrade, version), data) if version < self.version else data
 
     def _upgrade(self, first: int, data: Any) -> Any:
-        passed = []
+        deferred = []
         for version in range(first, self.version):
-            gaps = [(gap, message, leaves_of(data)) for gap, message in self.gaps if gap.version == version]
+            checks = [(gap, leaves_of(data)) for gap in self.gaps if gap.version == version]
             data = self.upgrade_step(data, version)
-            for gap, message, before in gaps:
-                if gap.changes:
-                    passed.append((gap, message, before))
-                elif gap.affects(before, leaves_of(data)):
-                    raise Mismatch(message)
-        for gap, message, before in passed:
-            if gap.affects(before, leaves_of(data)):
-                raise Mismatch(message)
+            for gap, before in checks:
+                if gap.waits_for_last_step:
+                    deferred.append((gap, before))
+                elif gap.is_unconverted(before, leaves_of(data)):
+                    raise Mismatch(gap.message)
+        for gap, before in deferred:
+            if gap.is_unconverted(before, leaves_of(data)):
+                raise Mismatch(gap.message)
         return data
 
     def upgrade_step(self, data: Any, version: int) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from copy import copy
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.interfaces import broken_calls
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._cluster.actors.durable.schemas import ActorSchema, Interface
+    from orbit_net._cluster.actors.durable.upgrade_steps import Gap
 
 _MAX_SHOWN: Final = 3
 
@@ -51,6 +52,16 @@ class Deployed:
     def is_empty(self) -> bool:
         """Whether the type certainly has no actors."""
         return not self.history.entries if self.states is None else self.is_complete and not self.states
+
+
+class _Change(NamedTuple):
+    """One type's new class and schema, what is deployed, and its history with the upgrade steps of that class."""
+
+    name: str
+    definition: ActorDefinition
+    schema: ActorSchema
+    old: Deployed
+    history: History
 
 
 class Check:
@@ -101,56 +112,100 @@ class Check:
             self._warn(name, [Finding("removed-type", name, "it is not among the classes with state")])
 
     def _state(self, name: str, definition: ActorDefinition, schema: ActorSchema, old: Deployed) -> None:
-        previous, found = (
-            old.history.previous,
-            Review(None, old.history, [] if old.is_empty else old.history.findings(schema)),
-        )
-        if old.states is not None:
-            found = found.for_reminders(schema, old.reminders)
-        found = found.after_approval(schema)
-        history, gaps, unseen = review_steps(found.history, definition, schema)
-        self.histories[name] = history
-        self.errors[name] += found.errors(name, self._option, old.reminders)
-        findings = [
-            one for one in found.findings if not one.method or old.reminders is None or one.method in old.reminders
-        ]
-        failures = [one for one in findings if one.verdict is Verdict.FAILURE]
-        failures += [one for one in hook_failures(history, definition, schema) if not history.has_accepted(one)]
-        # The others have failed before this deployment, or stem from a release that was rolled back.
+        """Check a type with state. The order of the rules is that of their messages."""
+        review = _review(schema, old)
+        history, gaps, unseen = review_steps(review.history, definition, schema)
+        findings = [one for one in review.findings if _may_be_stored(one, old)]
+        previous = old.history.previous
+        # These have applied before this deployment, or stem from a release that was rolled back.
         earlier = history.findings(previous) if previous else []
-        caused = [one for one in failures if one not in earlier]
-        if old.reminders is None:
-            self._warn(name, [one for one in caused if one.method.startswith("_")])
-            caused = [one for one in caused if not one.method]
-        reader = copy(definition)
-        reader.gaps = [(one, gap_text(name, one, self._option)) for one in gaps]
-        unreadable = _unreadable(reader, old.states or {})
-        self.errors[name] += unreadable
+        change = _Change(name, definition, schema, old, history)
+        self.histories[name] = history
+
+        self.errors[name] += review.errors(name, self._option, old.reminders)
+        failures = self._new_failures(change, findings, earlier)
+        has_unreadable = self._read_actors(change, gaps)
         expected = [] if errors_in(findings) else expected_gaps(history, definition, gaps)
-        if old.is_complete:  # the records have decided, but the running release may save others
-            running = replace(history, entries=tuple(one for one in history.entries if one.schema == previous))
-            possible = running.findings(schema) + hook_failures(running, definition, schema)
-            if unreadable:
-                self.errors[name] += [text_of(name, one) for one in caused if not one.method]
-            else:
-                self._warn(name, [one for one in possible if one in caused and not one.method])
-                self._warn(name, [one.finding for one in expected_gaps(running, definition, expected)])
-            self._fail(name, history, [one for one in caused if one.method])
+        if old.is_complete:
+            self._judge_by_all_actors(change, failures, expected, has_unreadable=has_unreadable)
         else:
-            self._fail(name, history, caused)
-            self.histories[name] = history.accepting_failures(caused)
-            self.errors[name] += [gap_text(name, one, self._option) for one in expected]
+            self._judge_by_schemas(change, failures, expected)
         self._warn(name, [one for one in findings if one.verdict is Verdict.WARNING and one not in earlier])
-        if not (old.is_empty or self.errors[name]):
-            if definition.is_strict:
-                self._fail(name, history, hook_leftovers(history, definition, schema))
-            else:
-                self._warn(name, hook_leftovers(history, definition, schema))
-            self._warn(name, unseen)
-            self.warnings[name] += _reused_versions(name, old, schema)
+
+        # Further advice would only distract from an error.
+        if not old.is_empty and not self.errors[name]:
+            self._review_conversions(change, unseen)
         self._warn(name, hook_warnings(History() if self.errors[name] else history, definition))
         if previous is not None and not self.errors[name]:
             self._warn(name, _rollback(previous, schema, interface_of(definition)["reminders"]))
+
+    def _new_failures(self, change: _Change, findings: list[Finding], earlier: list[Finding]) -> list[Finding]:
+        """Return the changes of this deployment by which some stored values could not be read."""
+        name, definition, schema, old, history = change
+        failures = [one for one in findings if one.verdict is Verdict.FAILURE]
+        failures += [one for one in hook_failures(history, definition, schema) if not history.has_accepted(one)]
+        failures = [one for one in failures if one not in earlier]
+        if old.reminders is not None:
+            return failures
+        # Any method might have reminders. A private one is probably their target; a public one is checked as a call.
+        self._warn(name, [one for one in failures if one.method.startswith("_")])
+        return [one for one in failures if not one.method]
+
+    def _read_actors(self, change: _Change, gaps: list[Gap]) -> bool:
+        """Read the actors that were fetched, as the new class would. Return whether any has failed."""
+        reader = copy(change.definition)
+        reader.gaps = [one.check(gap_text(change.name, one, self._option)) for one in gaps]
+        unreadable = _unreadable(reader, change.old.states or {})
+        self.errors[change.name] += unreadable
+        return bool(unreadable)
+
+    def _judge_by_all_actors(
+        self, change: _Change, failures: list[Finding], gaps: list[Gap], *, has_unreadable: bool
+    ) -> None:
+        """Report for a type whose actors were all read: a possible failure is an error only if one has occurred."""
+        name, definition, schema, old, history = change
+        of_state = [one for one in failures if not one.method]
+        # Until it is replaced, the running release may still save values that the new class cannot read.
+        running = replace(history, entries=tuple(one for one in history.entries if one.schema == old.history.previous))
+        possible = running.findings(schema) + hook_failures(running, definition, schema)
+        if has_unreadable:
+            self.errors[name] += [text_of(name, one) for one in of_state]
+        else:
+            self._warn(name, [one for one in possible if one in of_state])
+            self._warn(name, [one.finding for one in expected_gaps(running, definition, gaps)])
+        self._fail(name, history, [one for one in failures if one.method])  # reminders were not read
+
+    def _judge_by_schemas(self, change: _Change, failures: list[Finding], gaps: list[Gap]) -> None:
+        """Report for a type with actors that were not read: each possible failure is an error, unless accepted."""
+        name, history = change.name, change.history
+        self._fail(name, history, failures)
+        self.histories[name] = history.accepting_failures(failures)
+        self.errors[name] += [gap_text(name, one, self._option) for one in gaps]
+
+    def _review_conversions(self, change: _Change, unseen: list[Finding]) -> None:
+        """Report the values that the hook may leave unconverted, although they can be read."""
+        name, definition, schema, old, history = change
+        leftovers = hook_leftovers(history, definition, schema)
+        if definition.is_strict:
+            self._fail(name, history, leftovers)
+        else:
+            self._warn(name, leftovers)
+        self._warn(name, unseen)
+        self.warnings[name] += _reused_versions(name, old, schema)
+
+
+def _review(schema: ActorSchema, old: Deployed) -> Review:
+    """Return what a starting node would find."""
+    findings = [] if old.is_empty else old.history.findings(schema)
+    review = Review(None, old.history, findings)
+    if old.states is not None:
+        review = review.for_reminders(schema, old.reminders)
+    return review.after_approval(schema)
+
+
+def _may_be_stored(finding: Finding, old: Deployed) -> bool:
+    """Return whether a finding concerns the state, or a method that may have reminders."""
+    return not finding.method or old.reminders is None or finding.method in old.reminders
 
 
 def _members(schema: ActorSchema) -> set[str]:
@@ -179,8 +234,9 @@ def _unreadable(definition: ActorDefinition, states: Mapping[str, tuple[int, Any
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the hook may raise anything
             cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {error!r}"
             found.append(f"{actor} could not be read: {cause}")
-    more = len(found) - _MAX_SHOWN
-    return found[:_MAX_SHOWN] + [f"{more} more actors could not be read"] * (more > 0)
+    if len(found) > _MAX_SHOWN:
+        return [*found[:_MAX_SHOWN], f"{len(found) - _MAX_SHOWN} more actors could not be read"]
+    return found
 
 
 def _rollback(previous: ActorSchema, schema: ActorSchema, reminders: Collection[str]) -> list[Finding]:

@@ -1,15 +1,13 @@
-"""Sample states for a schema, and the paths at which two states differ. No I/O."""
+"""Sample states for a schema. No I/O."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.actors.durable.tags import INLINE
 
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.schemas import ActorSchema
-
-Leaves: TypeAlias = dict[str, list[Any]]
 
 _MAX_OBJECTS: Final = 64
 _SCALARS: Final = {
@@ -61,23 +59,3 @@ def sample_of(schema: ActorSchema) -> Any:
         return [list(fields.values()) if found["kind"] == "NamedTuple" else fields]
 
     return first(schema["state"], ())
-
-
-def leaves_of(state: Any) -> Leaves:
-    """Return the values without parts by their paths. The items of an array share its path."""
-    found: Leaves = {}
-    left = [("state", state)]
-    while left:
-        path, value = left.pop()
-        if isinstance(value, dict):
-            left += [(f"{path}.{name}", one) for name, one in value.items()]
-        elif isinstance(value, list):
-            left += [(path, one) for one in value]
-        else:
-            found.setdefault(path, []).append((isinstance(value, float), value))
-    return found
-
-
-def differences(before: Leaves, after: Leaves) -> set[str]:
-    """Return the paths whose values are changed, added or removed."""
-    return {path for path in before.keys() | after.keys() if before.get(path) != after.get(path)}

@@ -1,7 +1,41 @@
 """Keeps a node from running classes that would misread the stored state, and records their schemas in the store.
 
-A type is *admitted* once its schema is in its record ``#schema/Type``, and no actor of the type is loaded before that.
-The record changes only by compare-and-swap, so of two nodes that start together, one is compared with the other.
+The problem
+-----------
+
+An actor's state is stored as JSON, and may be read years later by a changed class. If ``balance`` is renamed to
+``amount``, each stored actor loads without an error and with a balance of zero. A node cannot read all records when it
+starts: there may be millions, and an older node may still be writing more.
+
+The idea
+--------
+
+Compare classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). The store has a record
+``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.schema_history`). A node
+that starts compares its schema with each of those (:mod:`.schema_rules`), and gets *findings*:
+
+- A change that would silently alter or hide values is an error, and the node does not start.
+- A change that makes some records fail loudly lets it start, since no data is lost. ``state check`` reports it.
+- Any other change is safe, or gets a warning.
+
+Schemas cannot show a change of meaning, such as cents to euros. For that a class raises its ``schema_version`` and
+converts in ``upgrade_state``. :mod:`.upgrade_steps` finds out which fields that hook converts, by calling it with
+placeholders (:mod:`.step_probe`), so that it notices when a later class has lost a conversion.
+
+An example
+----------
+
+1. The first node starts with ``Account(balance: int)``, and records that schema.
+2. The next release has ``Account(amount: int)``. One deployment removes a field and adds one that could hold its
+   values, which the rules take for a rename. The node stops with an error that names the fields and the remedies.
+3. The developer writes ``amount: Annotated[int, stored_as("balance")]``. The stored form is now unchanged, and the node
+   starts. If the two fields had really been unrelated, an operator would run ``state accept`` with the error's code.
+
+Admission
+---------
+
+A type is *admitted* once its schema is in its record, and no actor of the type is loaded before that. The record
+changes only by compare-and-swap, so of two nodes that start together, one is compared with the other.
 """
 
 from __future__ import annotations
@@ -296,7 +330,7 @@ class SchemaGuard:
         raise _contended(name)
 
     def _adopt(self, name: str, history: History, gaps: list[Gap]) -> None:
-        self.definitions[name].gaps = [(one, gap_text(name, one)) for one in gaps]
+        self.definitions[name].gaps = [one.check(gap_text(name, one)) for one in gaps]
         self.earlier[name] = history.earlier(self.schemas[name])
 
     async def refresh(self, store: StateStore, *, only_written: bool = False) -> None:

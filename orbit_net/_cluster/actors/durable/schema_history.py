@@ -29,9 +29,15 @@ if TYPE_CHECKING:
 
 FORMAT: Final = 1
 MAX_BYTES: Final = 512 * 1_024
+"""The largest record of a history. It must fit one write of every store."""
 MAX_SCHEMAS: Final = 64
+"""The most entries, each of which a starting node compares with its class."""
 _MAX_APPROVED: Final = 16
+"""The most unused approvals. It only keeps mistyped codes from growing the record."""
+_NAMED_LEVELS: Final = 4
+"""The levels of a schema whose keys are names, such as classes and their fields. Below them are types."""
 _OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted", "removed")
+"""The rules that apply only between one deployment and the next."""
 _MIGRATED: Final = "migrated"
 """Among the accepted keys of an entry that stays only for removed fields or reminders."""
 
@@ -98,7 +104,11 @@ def code_of(findings: Iterable[Finding]) -> str:
 def text_of(actor_type: str, finding: Finding, reminders: Collection[str] | None = None) -> str:
     """Return the message of a finding. ``reminders`` are the methods that have some, if that is known."""
     is_reminder = finding.method and (reminders is None or finding.method in reminders)
-    place = f", a reminder's {finding.path}" if is_reminder else f", {finding.path}" * (finding.path != actor_type)
+    place = ""
+    if is_reminder:
+        place = f", a reminder's {finding.path}"
+    elif finding.path != actor_type:
+        place = f", {finding.path}"
     return f"{actor_type}{place}: {RULES[finding.rule].change}: {finding.example}. Remedy: {finding.remedy}"
 
 
@@ -162,47 +172,9 @@ class History:
         return list(dict.fromkeys(one._replace(field=("", "")) for one in found))
 
     def _by_entry(self, schema: ActorSchema) -> list[list[Finding]]:
-        """Return the findings against each entry.
-
-        Two rules need the order of deployments. A removal and an addition are a rename only if one deployment makes
-        both, and a field is used again only if the last deployment lacked it. A rollback is neither.
-        """
-        changes = [[] if one.schema == schema else compare(one.schema, schema) for one in self.entries]
-        last, previous = len(changes) - 1, self.previous
-        running = [index for index, one in enumerate(self.entries) if one.schema is previous]
-        recent = sorted({*running, last}) if running else []
-        has_schema, has_state = (
-            self.has(schema),
-            any(state_part(one.schema) == state_part(schema) for one in self.entries),
-        )
-
-        def is_rollback(finding: Finding) -> bool:
-            return has_schema if finding.method else has_state
-
-        added = [{(one.method, one.field): one for one in changes[index] if one.rule == "added"} for index in recent]
-        removed = {one.path for index in running for one in changes[index] if one.rule == "removed"}
-        result = []
-        for index, (old, accepted) in enumerate(self.entries):
-            found = [
-                one
-                for one in changes[index]
-                if one.rule not in _OF_ONE_DEPLOYMENT or (index in running and not is_rollback(one))
-                if one.method or _MIGRATED not in accepted
-            ]
-            if not any(one.schema["version"] > old["version"] and "hook" not in one.schema for one in self.entries):
-                found = [one for one in found if one.rule != "hook"]  # none was deleted; see upgrade_steps
-            if (
-                index not in running and not has_state and _MIGRATED not in accepted
-            ):  # perhaps the last step of a rename in several deployments
-                renames = (one for one in changes[index] if one.rule == "renamed" and one.path in removed)
-                found += [one._replace(rule="replaced", is_alike=False) for one in renames]
-            for one in compare(old, self.entries[last].schema) if added[-1] else ():
-                if one.rule == "removed" and all((one.method, one.field) in fields for fields in added):
-                    rule = "restored" if is_rollback(one) else "reused"
-                    example = "the values that were stored before its removal come back"
-                    found.append(added[-1][one.method, one.field]._replace(rule=rule, example=example))
-            result.append([one for one in found if one.verdict is not Verdict.SAFE and _key(one) not in accepted])
-        return result
+        """Return the findings against each entry."""
+        comparison = _Comparison(self, schema)
+        return [comparison.against(index) for index in range(len(self.entries))]
 
     def approving(self, code: str) -> History:
         """Return the history with an operator's approval."""
@@ -274,12 +246,14 @@ class History:
 
     def fitted(self) -> tuple[History, int]:
         """Return a history that fits a record, and the number of schemas that it has lost although they matter."""
-        history, lost = self if _fits(self) else self.without_redundant(), 0
+        history = self if _fits(self) else self.without_redundant()
+        lost = 0
         if len(history.encode()) > MAX_BYTES:
             steps = {version: one.without_paths() for version, one in self.steps.items()}
             history = replace(history, steps=steps)
         while history.entries and not _fits(history):
-            history, lost = replace(history, entries=history.entries[1:]), lost + 1
+            history = replace(history, entries=history.entries[1:])
+            lost += 1
         return history, lost
 
     def encode(self) -> bytes:
@@ -293,6 +267,86 @@ class History:
         """Return the field ``steps``, unless it is empty."""
         steps = {str(version): one.to_json(is_marked=is_marked) for version, one in self.steps.items()}
         return {"steps": steps} if steps else {}
+
+
+class _Comparison:
+    """Compares a new schema with all entries of a history.
+
+    :func:`compare` sees only two schemas, but some rules need the order of deployments. With the entries ``{a}`` and
+    ``{a, b}``, the new schema ``{b}`` looks like a rename when compared with the first. It is none, because no single
+    deployment has both removed ``a`` and added ``b``. Each method here is one such rule.
+    """
+
+    def __init__(self, history: History, schema: ActorSchema) -> None:
+        entries = history.entries
+        self._entries = entries
+        self._changes = [[] if one.schema == schema else compare(one.schema, schema) for one in entries]
+        previous = history.previous
+        self._running = [index for index, one in enumerate(entries) if one.schema is previous]
+        """The index of the last deployment's entry, in a list that is empty if there are no entries."""
+        self._has_schema = history.has(schema)
+        self._has_state = any(state_part(one.schema) == state_part(schema) for one in entries)
+
+    def against(self, index: int) -> list[Finding]:
+        """Return the findings against one entry that are neither safe nor accepted."""
+        found = [one for one in self._changes[index] if self._applies(one, index)]
+        found += self._gradual_renames(index)
+        found += self._returning_fields(index)
+        accepted = self._entries[index].accepted
+        return [one for one in found if one.verdict is not Verdict.SAFE and _key(one) not in accepted]
+
+    def _is_rollback(self, finding: Finding) -> bool:
+        """Return whether the part of the new schema that a finding concerns has been deployed before."""
+        return self._has_schema if finding.method else self._has_state
+
+    def _applies(self, finding: Finding, index: int) -> bool:
+        """Return whether a difference from one entry still matters, given the other entries."""
+        old, accepted = self._entries[index]
+        # A removal and an addition are a rename only if this deployment makes both. A rollback is none.
+        if finding.rule in _OF_ONE_DEPLOYMENT and (index not in self._running or self._is_rollback(finding)):
+            return False
+        # After a migration no state has this schema, but a reminder's arguments may.
+        if _MIGRATED in accepted and not finding.method:
+            return False
+        if finding.rule == "hook":
+            return self._had_hook_after(old["version"])  # otherwise none was deleted; see upgrade_steps
+        return True
+
+    def _had_hook_after(self, version: int) -> bool:
+        # The key "hook" marks a schema without one.
+        return any(one.schema["version"] > version and "hook" not in one.schema for one in self._entries)
+
+    def _gradual_renames(self, index: int) -> list[Finding]:
+        """Return a warning for each field that this deployment removes, after an earlier one added its successor.
+
+        Actors that have been idle since the entry at ``index`` have only the old field.
+        """
+        if index in self._running or self._has_state or _MIGRATED in self._entries[index].accepted:
+            return []
+        removed_now = {one.path for each in self._running for one in self._changes[each] if one.rule == "removed"}
+        renames = [one for one in self._changes[index] if one.rule == "renamed" and one.path in removed_now]
+        return [one._replace(rule="replaced", is_alike=False) for one in renames]
+
+    def _returning_fields(self, index: int) -> list[Finding]:
+        """Return a finding for each field of an entry that was removed later, and that the new schema adds again."""
+        newest = len(self._entries) - 1
+        added = self._added_since(newest)
+        if not added:
+            return []
+        # After a rollback, the running schema is not the newest entry. Both must lack the field.
+        added_to_running = [self._added_since(each) for each in self._running]
+        found = []
+        for one in compare(self._entries[index].schema, self._entries[newest].schema):
+            key = (one.method, one.field)
+            if one.rule == "removed" and key in added and all(key in fields for fields in added_to_running):
+                rule = "restored" if self._is_rollback(one) else "reused"
+                example = "the values that were stored before its removal come back"
+                found.append(added[key]._replace(rule=rule, example=example))
+        return found
+
+    def _added_since(self, index: int) -> dict[tuple[str, tuple[str, str]], Finding]:
+        """Return the fields that the new schema has and an entry lacks, by their method and their identity."""
+        return {(one.method, one.field): one for one in self._changes[index] if one.rule == "added"}
 
 
 def read_steps(stored: Mapping[str, Any], *, is_marked: bool = False) -> dict[int, Step]:
@@ -337,6 +391,6 @@ def read_entry(schema: Any, accepted: Any) -> Entry:
 
 def _extends(new: Any, old: Any, depth: int = 0) -> bool:
     """Return whether a schema differs from another only by further classes, fields, members, methods or parameters."""
-    if depth < 4 and isinstance(old, dict) and isinstance(new, dict):
+    if depth < _NAMED_LEVELS and isinstance(old, dict) and isinstance(new, dict):
         return all(name in new and _extends(new[name], one, depth + 1) for name, one in old.items())
     return bool(new == old)

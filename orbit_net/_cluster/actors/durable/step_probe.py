@@ -1,17 +1,38 @@
-"""Finds the fields that a step of ``upgrade_state`` uses, without giving it a value. No I/O.
+"""Finds the fields that an upgrade step of ``upgrade_state`` uses, without giving it a value. No I/O.
 
-A hook may look values up, pass them on, or exit on an unknown one, so a node must not call it with made-up data. It
-gets placeholders instead, which it can copy and move. Any other use of one ends the call.
+The problem
+-----------
+
+To notice that a class has lost a conversion, a node must know what the hook does for each version. Its source cannot be
+analysed in general. Nor may a node call it with made-up data: a hook may look values up, pass them on, or exit on an
+unknown one.
+
+The idea
+--------
+
+The hook gets a dict of *placeholders*, which it can copy and move. Any other use of one, such as arithmetic or a
+comparison, raises an exception that ends the call and names the field. If the hook returns, the result is compared with
+the argument. Either way the outcome is an :class:`Effect`. For a state with the fields ``balance`` and ``name``:
+
+============================================= ================================ ============================
+The upgrade step                              ``paths``                        ``is_complete``
+============================================= ================================ ============================
+``return data``                               none: there is no such step      yes
+``data["owner"] = data.pop("name")``          ``state.name``, ``state.owner``  yes
+``data["balance"] = data["balance"] / 100``   ``state.balance``                no: it ended at the division
+``raise ValueError``                          ``state``, which means unknown   no
+============================================= ================================ ============================
 
 A hook may also keep a placeholder, such as in a log record that another thread formats. So a placeholder ends only the
 call of its own probe. Afterwards, and in every other thread, it is *inert*: an empty mapping that prints as its path.
+
+The probe is a heuristic, and is not to be extended. A class that needs certainty sets ``strict_upgrades``.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
-from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Self
 
@@ -22,6 +43,8 @@ if TYPE_CHECKING:
 
 WHOLE: Final = "state"
 """The path for a step whose effect is unknown."""
+_ABSENT: Final = ...
+"""Stands for a missing key. None is a value."""
 _EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -147,27 +170,45 @@ def effect_of(definition: ActorDefinition, version: int, sample: Any = None) -> 
 
 
 def _effect(definition: ActorDefinition, version: int, sample: Any, probe: _Probe) -> Effect:
-    before = {name: _Placeholder(f"state.{name}", probe) for name in sample} if isinstance(sample, dict) else {}
+    names = sample if isinstance(sample, dict) else ()
+    before = {name: _Placeholder(f"state.{name}", probe) for name in names}
     read: set[str] = set()
+    # If the fields are unknown, the state itself is a placeholder.
     state = _recording(before, read) or _Placeholder(WHOLE, probe)
     try:
-        after = definition.upgrade_step(state, version) if definition.has_hook else state
+        result = definition.upgrade_step(state, version) if definition.has_hook else state
         inspected = read & before.keys()
-        after = {} if after is state and not before else dict(after)
-        changed = {name for name in {*before, *after} if before.get(name, ...) is not after.get(name, ...)}
+        is_untouched_placeholder = result is state and not before
+        after = {} if is_untouched_placeholder else dict(result)
+        changed = {name for name in {*before, *after} if before.get(name, _ABSENT) is not after.get(name, _ABSENT)}
     except _Used as used:
         return Effect({*used.args}, {*used.args}, is_complete=False)
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - the hook may raise anything
-        return Effect({WHOLE}, {WHOLE}, is_complete=False, missing=error if isinstance(error, KeyError) else None)
-    needed = changed
-    with suppress(Exception, _Used):  # the state has no defaults, or a value has moved
-        defaults = definition.state.known({}) if changed else {}
-        needed = {
-            name
-            for name in changed
-            if after.get(name, ...) != defaults.get(name, ...) or (name in before and name in defaults)
-        }
+    except KeyError as error:
+        return Effect({WHOLE}, {WHOLE}, is_complete=False, missing=error)
+    except (Exception, SystemExit):  # noqa: BLE001 - the hook may raise anything
+        return Effect({WHOLE}, {WHOLE}, is_complete=False)
+    needed = _beyond_defaults(definition, changed, before, after)
     if definition.is_strict:  # otherwise a field that is only logged would make its step necessary
         needed = needed or inspected
     paths = {f"state.{name}" for name in changed | inspected}
     return Effect(paths, {f"state.{name}" for name in needed}, is_complete=True)
+
+
+def _beyond_defaults(
+    definition: ActorDefinition, changed: set[str], before: Mapping[str, Any], after: Mapping[str, Any]
+) -> set[str]:
+    """Return the changed fields, except those for which the step only does what the class would do without it.
+
+    That is to fill in the default of a new field, or to remove a field that the class does not have.
+    """
+    if not changed:
+        return changed
+    try:
+        defaults = definition.state.known({})
+        return {
+            name
+            for name in changed
+            if after.get(name, _ABSENT) != defaults.get(name, _ABSENT) or (name in before and name in defaults)
+        }
+    except (Exception, _Used):  # noqa: BLE001 - the state has no defaults, or a value has moved
+        return changed

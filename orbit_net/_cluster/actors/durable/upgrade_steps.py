@@ -1,6 +1,8 @@
 """Finds the conversions that a class's ``upgrade_state`` lacks. No I/O.
 
-A *step* converts a state of one version to the next. Types do not show whether one is needed: cents and euros may both
+An *upgrade step* converts a state of one version to the next. In this package, "step" always means that.
+
+Types do not show whether a step is needed: cents and euros may both
 be integers. A record does not show whether one has run: zero cents are zero euros. So each step is probed, and the
 history keeps the fields that it has used. A later class must convert those too. Otherwise it has a *gap*, which no
 unconverted record may pass. A step that the store has never seen is required only by ``strict_upgrades``: a correct
@@ -40,8 +42,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_net._cluster.actors.durable.classes import is_message
 from orbit_net._cluster.actors.durable.conversion import Mismatch
-from orbit_net._cluster.actors.durable.definition import state_type_of
-from orbit_net._cluster.actors.durable.samples import differences, leaves_of, sample_of
+from orbit_net._cluster.actors.durable.definition import GapCheck, state_type_of
+from orbit_net._cluster.actors.durable.leaves import differences, leaves_of
+from orbit_net._cluster.actors.durable.samples import sample_of
 from orbit_net._cluster.actors.durable.schema_history import MAX_SCHEMAS, Step
 from orbit_net._cluster.actors.durable.schema_rules import Finding, Verdict, compare_types
 from orbit_net._cluster.actors.durable.schemas import digest, field_names
@@ -51,7 +54,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from orbit_net._cluster.actors.durable.definition import ActorDefinition
-    from orbit_net._cluster.actors.durable.samples import Leaves
+    from orbit_net._cluster.actors.durable.leaves import Leaves
     from orbit_net._cluster.actors.durable.schema_history import History
     from orbit_net._cluster.actors.durable.schemas import ActorSchema
 
@@ -79,6 +82,10 @@ class Gap(NamedTuple):
         """The gap as a finding."""
         cause = self.changes[0].example if self.changes else "the step for it is missing"
         return Finding("step", ", ".join(self.paths[:5]), f"it is left as in version {self.version}, and {cause}")
+
+    def check(self, message: str) -> GapCheck:
+        """Return the check that a class applies to each record that it upgrades."""
+        return GapCheck(self.version, self.affects, waits_for_last_step=bool(self.changes), message=message)
 
     def affects(self, before: Leaves, after: Leaves) -> bool:
         """Return whether a record is unconverted, given its values at this version and after the last step.
