@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec import runtime
-from orbit_net._rpc.codec.decoder import write_decoder
+from orbit_net._rpc.codec.decoder import has_rows, write_decoder
 from orbit_net._rpc.codec.encoder import write_encoder
 from orbit_net._rpc.codec.expansion import note_class
 from orbit_net._rpc.codec.fields import fields_of
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 
 _RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {"new": object.__new__}
+_WARM_UP: Final = 65_536
+"""Bytes of a list's messages after which its row loop is compiled. By then it would have saved about that time."""
 
 
 def encoder_of(cls: type[Message]) -> Encode:
@@ -73,7 +75,35 @@ def _make_decoder(cls: type[Message], options: tuple[bool, bool]) -> Decode:
         if field.kind.type == "message":
             inner = partial(variant_of, field.kind.cls, _make_decoder, (counted, field.kind.delimited))
             bind_later(decode, f"decode_{field.number}", inner)
+        if has_rows(field):
+            _bind_rows(decode, field, counted=counted)
     return decode
+
+
+def _bind_rows(decode: Any, field: Field, *, counted: bool) -> None:
+    """Give ``decode`` a stand-in for the row loop of ``field``, which reads nothing until many rows have come."""
+    namespace, name, seen = decode.__globals__, f"rows_{field.number}", 0
+
+    def warm_up(data: bytes, position: int, end: int, *rest: Any) -> Any:
+        nonlocal seen
+        seen += end - position
+        if seen < _WARM_UP:
+            return position, end
+        rows = namespace[name] = _make_rows(field, counted=counted)
+        return rows(data, position, end, *rest)
+
+    namespace[name] = warm_up
+
+
+def _make_rows(field: Field, *, counted: bool) -> Decode:
+    from orbit_net._rpc.codec.rows import rows_source  # noqa: PLC0415 - its tables take a millisecond to build
+
+    source = rows_source(field, counted=counted)
+    return _no_rows if source is None else compile_function(field.kind.cls, source, "rows")
+
+
+def _no_rows(_data: bytes, position: int, end: int, *_: Any) -> tuple[int, int]:
+    return position, end
 
 
 def source_of(cls: type[Message]) -> str:

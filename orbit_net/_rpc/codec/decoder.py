@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _LEAF: Final = 4
 """The number of tags compared sequentially; more are dispatched by binary search."""
-_WIDE: Final = 32
+WIDE: Final = 32
 """From this many fields on, a decoder copies a dictionary of defaults, and touches only the fields that it reads."""
 _UNUSUAL: Final = 32
 """Extra blocks for what encoders rarely write, and costs much time per byte: a field again, or an empty row."""
@@ -37,8 +37,10 @@ _LONG_RUN: Final = 256
 """Bytes of packed numbers from which they are reported to the meter. The budget does not count those copied in bulk."""
 _PACKED_BYTES_A_UNIT: Final = 8
 """A byte of packed numbers becomes up to eight bytes of a list."""
-_SLICED: Final = 1024
+SLICED: Final = 1024
 """A shorter element of a list is decoded from a copy of its bytes: CPython allocates each offset above 256."""
+_MORE_ROWS: Final = 256
+"""Bytes that must follow a row for the row loop to start. With fewer, starting it costs what it saves."""
 
 
 def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: bool, group: bool = False) -> None:
@@ -51,7 +53,7 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
     for field in fields:
         if field.key is not None:
             write_entry(source, field, field.key, counted=counted)
-    wide = len(fields) >= _WIDE and _has_plain_attributes(cls, fields)
+    wide = len(fields) >= WIDE and _has_plain_attributes(cls, fields)
     local = {field.name: f"found[{field.name!r}]" if wide else f"field_{field.number}" for field in fields}
     with source.block(f"def decode(data, position, end, depth, state, message=None{', last=0' if group else ''}):"):
         _begin(source, counted=counted)
@@ -86,6 +88,7 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
             else:
                 source.lines(*(f"{local[name]} = message.{name}" for name in local))
         source.constant("Message", cls)
+        source.lines(*(f"resume_{field.number} = 0" for field in fields if has_rows(field)))
         cases: Cases = {}
         for field in fields:
             _add_cases(source, cases, field, fields, local, counted=counted)
@@ -117,6 +120,12 @@ def write_decoder(source: Source, fields: list[Field], cls: Any, *, counted: boo
             with source.block(f"if {missing}:"):
                 source.line("state.append(None)")
         source.line("return message, position" if group else "return message")
+
+
+def has_rows(field: Field) -> bool:
+    """Return whether the decoder passes the list ``field`` to ``rows_NUMBER``, its row loop (:mod:`.rows`)."""
+    kind = field.kind
+    return field.repeated and kind.type == "message" and not (kind.wrapper or kind.delimited) and field.tag() < 128
 
 
 def is_plain(cls: Any) -> bool:
@@ -239,13 +248,13 @@ def _keep(source: Source, data: str) -> None:
     source.line(f"unknown.append({data})")
 
 
-def default_of(source: Source, field: Field) -> str:
-    """Return the expression for the value of a field that is not set."""
+def default_of(source: Source, field: Field, label: str = "") -> str:
+    """Return the expression for the value of a field that is not set. ``label`` replaces its number in names."""
     if field.key is not None:
         return "{}"
     if field.repeated:
         return f"array({field.letter!r})" if field.array else "[]"
-    return "None" if field.presence else _zero(source, field.kind, str(field.number))
+    return "None" if field.presence else _zero(source, field.kind, label or str(field.number))
 
 
 def _zero(source: Source, kind: Kind, label: str) -> str:
@@ -287,6 +296,8 @@ def _add_cases(
                 _sort_out(source, kind, label, lambda: source.line(f"{local}.append(value)"))
             else:
                 source.line(f"{local}.append(value)")
+            if has_rows(field):
+                _read_more_rows(source, field, local, counted=counted)
 
         cases[field.tag()] = one
         if kind.packable:
@@ -366,12 +377,20 @@ def read_value(
 def _read_element(source: Source, kind: Kind, label: str) -> None:
     """Read a message of a list into ``value``."""
     _stop(source)
-    with source.block(f"if size < {_SLICED}:"):
+    with source.block(f"if size < {SLICED}:"):
         source.line(f"try: value = decode_{label}(data[position:stop], 0, size, depth - 1, state)")
         source.line("except TooMany as error: raise TooMany(position + error.args[0]) from None")
     with source.block("else:"):
         _read_message(source, kind, label, "None", "value")
     source.line("position = stop")
+
+
+def _read_more_rows(source: Source, field: Field, local: str, *, counted: bool) -> None:
+    """After an element of a list, let the row loop read the next ones."""
+    resume = f"resume_{field.number}"
+    condition = f"end - position > {_MORE_ROWS} and position > {resume} and data[position] == {field.tag()}"
+    with source.block(f"if {condition}{' and state.__class__ is Blocks' if counted else ''}:"):
+        source.line(f"position, {resume} = rows_{field.number}(data, position, end, depth, state, {local})")
 
 
 def _read_timestamp(source: Source, kind: Kind, label: str, before: str, target: str, *, counted: bool) -> None:
@@ -403,7 +422,7 @@ def _read_message(source: Source, kind: Kind, label: str, before: str, target: s
         source.line(f"{target} = {target}.to_wrapped()")
 
 
-_FOLD = {
+FOLD = {
     "int32": ("{0} &= 0xFFFFFFFF", "if {0} > 0x7FFFFFFF: {0} -= 0x100000000"),
     "int64": ("if {0} > 0x7FFFFFFFFFFFFFFF: {0} -= 0x10000000000000000",),
     "uint32": ("{0} &= 0xFFFFFFFF",),
@@ -425,7 +444,7 @@ def _read_varint(source: Source, kind: Kind, label: str, target: str) -> None:
             source.line(f"{target}, position = varint(data, position - 1)")
             # Only here: a number of two bytes is in the range of every type. A negative int32 has ten bytes, since it
             # was widened to 64 bits by its writer, and one that is too wide is cut as by a cast in C++.
-            for text in _FOLD[kind.type]:
+            for text in FOLD[kind.type]:
                 source.line(text.format(target))
     if kind.type in ("sint32", "sint64"):
         source.line(f"{target} = {target} >> 1 ^ -({target} & 1)")
@@ -435,7 +454,7 @@ def _read_varint(source: Source, kind: Kind, label: str, target: str) -> None:
         source.line(f"{target} = {source.constant(f'MEMBERS_{label}', Members(kind.cls))}[{target}]")
 
 
-_FOLD_MANY = {
+FOLD_MANY = {
     "int32": "[(one & 0xFFFFFFFF ^ 0x80000000) - 0x80000000 for one in values]",
     "int64": "[(one ^ 0x8000000000000000) - 0x8000000000000000 for one in values]",
     "uint32": "[one & 0xFFFFFFFF for one in values]",
@@ -466,8 +485,8 @@ def read_packed(source: Source, kind: Kind, label: str, local: str, *, counted: 
                 _count_packed(source, kind)
                 _weigh(source, "count(values) * 3 >> 2")
             source.line("values = varints(values)")
-            if kind.type in _FOLD_MANY:
-                source.line(f"values = {_FOLD_MANY[kind.type]}")
+            if kind.type in FOLD_MANY:
+                source.line(f"values = {FOLD_MANY[kind.type]}")
         if kind.type in ("sint32", "sint64"):
             with source.block("else:"):
                 source.line("values = [ZIGZAG[one] for one in values]")

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import sys
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.betterproto_messages import own_bytes
 from orbit_net._rpc.codec.compilation import counting_decoder_of, decoder_of, encoder_of
 from orbit_net._rpc.codec.explain import explain_bytes, explain_message
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError, SerializeError
-from orbit_net._rpc.codec.fields import is_compilable
+from orbit_net._rpc.codec.fields import fields_of, is_compilable
 from orbit_net._rpc.codec.meter import SMALL, current_meter, metered_budget
-from orbit_net._rpc.codec.runtime import Blocks, TooMany, budget, finish
+from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, Blocks, TooMany, budget, finish
 from orbit_net.errors import DecodeError, EncodeError
 
 if TYPE_CHECKING:
@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 DEPTH: Final = 101
 """The top-level message plus 100 nested levels, the limit of other protobuf parsers."""
+_MAX_CLASSES: Final = 16
+"""Classes that are examined for a bound on elements. Each takes up to a millisecond, and an API may have thousands."""
 
 
 class _Unlocated(Exception):
@@ -42,6 +44,7 @@ def compiled_decoder(cls: Any, limit: int, *, by_memory: bool = False) -> Callab
     fast = decoder_of(cls)
     elements = int(min(limit, sys.maxsize))
     small = min(SMALL, 2 * limit)  # a field takes two bytes at least
+    size_within_limit = cache(partial(_size_within, elements, cls))
 
     def counted(data: bytes) -> tuple[Any, list[Any]]:
         state = [metered_budget(elements)]
@@ -68,7 +71,8 @@ def compiled_decoder(cls: Any, limit: int, *, by_memory: bool = False) -> Callab
         size = len(data)
         state = [budget(elements)]
         try:
-            if size <= small:
+            # A meter needs the count even where the limit does not: it ends a slice by it.
+            if size <= small or (current_meter.get() is None and size < elements and size <= size_within_limit()):
                 message = fast(data, 0, size, DEPTH, state)
             else:
                 # Only input this long pays for the counting; the decoder of everyday messages does none.
@@ -80,6 +84,22 @@ def compiled_decoder(cls: Any, limit: int, *, by_memory: bool = False) -> Callab
         return message
 
     return decode
+
+
+def _size_within(elements: int, root: Any) -> int:
+    """Return the size up to which no input for the class ``root`` has more than ``elements``, or 0 if it is unknown."""
+    classes, widest = [root], 0
+    for cls in classes:
+        if len(classes) > _MAX_CLASSES:
+            return 0
+        try:
+            fields = fields_of(cls)
+        except Exception:  # noqa: BLE001 - the decoder raises it, but only if such a message arrives
+            return 0
+        widest = max(widest, len(fields))
+        classes += {field.kind.cls for field in fields if field.kind.type == "message"}.difference(classes)
+    # A byte is at most one tag or packed value, and a tag creates at most one message. The root has no tag.
+    return elements // (1 + widest // FIELDS_AN_ELEMENT) - 1
 
 
 def serialize(message: Any) -> bytes:

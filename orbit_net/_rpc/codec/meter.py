@@ -59,6 +59,32 @@ def metered_budget(elements: int, *, units_each: int = 1) -> Iterator[bool]:
     return chain.from_iterable(repeat(True, size) for size in _batches(elements, meter, units_each))
 
 
+class Reserve:
+    """A budget of ``units`` that can be taken one by one and in bulk. Both report to the meter."""
+
+    __slots__ = ("_left",)
+
+    def __init__(self, units: int) -> None:
+        self._left = units
+
+    def take(self, units: int) -> bool:
+        """Take ``units`` and return True, or take none. Up to a batch may be left for :meth:`singly` alone."""
+        if units > self._left:
+            return False
+        self._left -= units
+        report(units)
+        return True
+
+    def singly(self) -> Iterator[bool]:
+        """Return the budget as an iterator with one item for each unit."""
+        return chain.from_iterable(self._batches())
+
+    def _batches(self) -> Iterator[Iterator[bool]]:
+        while size := min(self._left, BATCH):
+            self.take(size)
+            yield repeat(True, size)
+
+
 def metered(items: Collection[Item], *, units_each: int) -> Iterable[Item]:
     """Return ``items`` for a loop that works on each."""
     if (meter := current_meter.get()) is None:

@@ -76,11 +76,11 @@ def _has_our_setter(cls: Any) -> bool:
     return getattr(cls.__setattr__, _SETTER, None) is cls.__setattr__  # wraps() copies the attribute
 
 
-def assignment(source: Source, cls: Any, name: str, value: str) -> str:
-    """Return the statement by which a decoder sets an attribute of ``message``."""
+def assignment(source: Source, cls: Any, name: str, value: str, message: str = "message") -> str:
+    """Return the statement by which a decoder sets an attribute of the variable ``message``."""
     if _has_our_setter(cls):
-        return f"{source.constant('put', _put)}(message, {name!r}, {value})"
-    return f"message.{name} = {value}"
+        return f"{source.constant('put', _put)}({message}, {name!r}, {value})"
+    return f"{message}.{name} = {value}"
 
 
 def _without_superseded(constructor: Callable[..., None]) -> Callable[..., None]:

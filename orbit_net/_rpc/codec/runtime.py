@@ -14,7 +14,7 @@ from operator import index
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.meter import BATCH, before_user_code, metered_budget, report
+from orbit_net._rpc.codec.meter import BATCH, Reserve, before_user_code, report
 from orbit_net._rpc.codec.times import EPOCH, duration_parts, duration_value, timestamp_parts, timestamp_value
 
 if TYPE_CHECKING:
@@ -109,6 +109,7 @@ _SECOND: Final = timedelta(seconds=1)
 _A, _B, _C, _D = ([_SECOND * (number << shift) for number in range(128)] * 2 for shift in (0, 7, 14, 21))
 _E: Final = [EPOCH + _SECOND * (number << 28) for number in range(128)]
 """With the four before it: what each byte of a five-byte varint of seconds adds to a time."""
+SECONDS_BY_BYTE: Final[tuple[list[Any], ...]] = (_A, _B, _C, _D, _E)
 _MASK: Final = 2**64 - 1
 _CONTINUED: Final = bytes(range(128, 256))
 
@@ -148,7 +149,8 @@ class Blocks(list[Any]):
 
     def __init__(self, size: int, max_elements: int) -> None:
         # The second term admits sparse rows of a wide class.
-        super().__init__([metered_budget(min(size + 10 * max_elements, sys.maxsize))])
+        self.reserve = Reserve(min(size + 10 * max_elements, sys.maxsize))
+        super().__init__([self.reserve.singly()])
 
 
 class Pieces(list[bytes]):

@@ -29,7 +29,7 @@ def compiled(functions):
     """Give all classes both shortcuts or neither, and keep their functions in ``functions``."""
     with ExitStack() as stack:
         wide, sliced = (math.inf, 0) if functions is PLAIN else (1, 1024)
-        stack.enter_context(mock.patch.multiple(decoder, _WIDE=wide, _SLICED=sliced))
+        stack.enter_context(mock.patch.multiple(decoder, WIDE=wide, SLICED=sliced))
         for kind in KINDS:
             stack.enter_context(mock.patch.object(kind, "_orbit_net_functions", functions[kind], create=True))
         yield

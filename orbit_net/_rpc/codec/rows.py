@@ -1,0 +1,84 @@
+"""Generates the *row loop*: a decoder for a list of messages that makes no call per row or nested message.
+
+The general decoder accepts anything, so for each message it pays for a call, a check of each length, a loop over the
+remaining tags, and the budget. The row loop accepts only what encoders usually write: known fields, in the order of
+their numbers, each singular one at most once. It stops before any other row (a *miss*), and the general decoder
+continues there. Three rules keep the two indistinguishable:
+
+* The loop raises no error of its own. An invalid row is a miss.
+* A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
+* The loop takes the same :class:`~orbit_net._rpc.codec.runtime.Blocks` as the general decoder, and reports them to the
+  meter, but for many rows together. If they do not fit, it drops those rows, and the general decoder meets the limit.
+
+:mod:`.row_fields` writes the code for the fields of a row.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._rpc.codec.decoder import SLICED
+from orbit_net._rpc.codec.row_fields import MAX_DEPTH, FieldWriter
+from orbit_net._rpc.codec.source import Source
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.codec.fields import Field
+
+_BATCH: Final = 1_000
+"""Blocks that are taken together: a twelfth of a slice, so that slices keep their length."""
+_MIN_HITS: Final = 2
+"""Rows that save about as much time as a miss wastes."""
+_PAUSE: Final = 32
+"""Rows that are left to the general decoder after a miss with fewer hits. A list of misses then loses about 3 %."""
+_MISSES: Final = (IndexError, KeyError, TypeError, ValueError, struct.error)
+
+
+def rows_source(field: Field, *, counted: bool) -> Source | None:
+    """Return ``def rows(data, position, end, depth, state, found)``, or None if the class of the rows does not suit.
+
+    The function starts at a tag of ``field``, and appends rows to ``found``. It returns the position after them, and
+    the position up to which it should not be called again. If ``counted``, ``state`` must be a budget of blocks.
+    """
+    source = Source()
+    writer = FieldWriter(source, counted=counted)
+    if not writer.admits(field.kind.cls):
+        return None
+    with source.block("def rows(data, position, end, depth, state, found):"):
+        source.line(f"if depth <= {MAX_DEPTH}: return position, end")
+        source.lines("first = len(found)", "size = 0", "has_next = True")
+        if counted:
+            source.lines("paid_rows = first", "paid_position = position", "blocks = 0")
+        # CPython 3.11 specialises a function in the middle of a call only at an unconditional jump back.
+        with source.block("while True:"):
+            with source.block("try:"):
+                _copy_row(source, field.tag())
+                writer.row(field)
+            source.line(f"except {source.constant('MISSES', _MISSES)}: break")
+            source.lines("found.append(message)", "position = stop")
+            if counted:
+                source.line("blocks += cost")
+                with source.block(f"if blocks > {_BATCH}:"):
+                    source.line("if not state.reserve.take(blocks): break")
+                    source.lines("paid_rows = len(found)", "paid_position = position", "blocks = 0")
+            source.line("if not has_next: break")
+        if counted:
+            with source.block("if not state.reserve.take(blocks):"):
+                source.lines("del found[paid_rows:]", "return paid_position, end")
+        source.line(f"if len(found) - first >= {_MIN_HITS}: return position, position")
+        source.line(f"return position, position + {_PAUSE} * (size + 2)")
+    return source
+
+
+def _copy_row(source: Source, tag: int) -> None:
+    """Copy the ``size`` bytes of the row at ``position``, and one more, into ``row``. The row ends at ``stop``."""
+    source.lines("size = data[position + 1]", "start = position + 2")
+    with source.block("if size > 127:"):
+        # A length of three bytes also comes out as too large.
+        source.lines("size += (data[start] - 1) * 128", "start += 1", f"if size >= {SLICED}: break")
+    # The budget has a surcharge for an empty row.
+    source.lines("if not size: break", "stop = start + size")
+    with source.block(f"if stop < end and data[stop] == {tag}:"):
+        source.line("row = data[start:stop + 1]")
+    with source.block("else:"):
+        source.lines("if stop > end: break", r"row = data[start:stop] + b'\0'", "has_next = False")
