@@ -41,7 +41,9 @@ _TIME_TABLES: Final = {
     "MILLISECONDS": [timedelta(0, 0, 1_000 * number) for number in range(1_000)],
     "MICROSECONDS": [timedelta(0, 0, number) for number in range(1_000)],
 }
-"""The parts of a time. Adding two of them takes a fifth of the time that constructing a timedelta does."""
+"""The parts of a time. Adding them is faster than constructing a timedelta."""
+_LABEL_READERS: Final = [Struct(f"2xBx{length}sBB").unpack_from for length in range(128)]
+"""By the length of its key, the reader of a short map entry: the key's tag, the key, and the value's tag and length."""
 
 
 class _Place(NamedTuple):
@@ -158,13 +160,12 @@ class FieldWriter:
         """Read a map entry that has a key and then a value."""
         source, name = self._source, place.name
         if key == kind == Kind("string"):
-            # Labels: the three lengths have one byte each, and are checked together.
-            source.lines("length = row[at + 1]", "middle = at + 6 + row[at + 3]")
-            with source.block("if length < 128:"):
-                source.line("if row[at + 2] != 10 or row[middle - 2] != 18: raise Broken")
-                source.lines("key = row[at + 4:middle - 2].decode()", "at += length + 2")
-                source.line("if middle + row[middle - 1] != at: raise Broken")
-                source.lines(f"{values}[key] = row[middle:at].decode()", "tag = row[at]", "continue")
+            with source.block("if (length := row[at + 1]) < 128:"):
+                readers = source.constant("LABEL_READERS", _LABEL_READERS)
+                source.lines("key_length = row[at + 3]", f"key_tag, key, tag, rest = {readers}[key_length](row, at)")
+                source.line("if key_tag != 10 or tag != 18 or key_length + rest + 4 != length: raise Broken")
+                source.lines("at += length + 2", f"{values}[key.decode()] = row[at - rest:at].decode()")
+                source.lines("tag = row[at]", "continue")
         self._length()
         source.lines(f"{name}_entry_end = at + length", f"if row[at] != {8 | key.wire}: raise Broken")
         source.line(f"{name}_key = {self._value(key, place._replace(name=f'{name}_key'))}")

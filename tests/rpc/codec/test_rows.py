@@ -212,6 +212,28 @@ USUAL = bytes(Order("order", ours.Colour(1), Money("EUR", 300), timestamp_value(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "message",
+    [
+        Order.parse(USUAL),
+        Order(created=timestamp_value(2**30, 500_000_128)),
+        Rare(-(2**29), prices={2**30: Money("a", 2**33)}, number=2**30),
+    ],
+)
+def test_row_with_any_one_byte_changed_decodes_as_without_the_loop(message):
+    page, row = PAGES[type(message)], bytes(message)
+    changed = [
+        row[:at] + bytes([new]) + row[at + 1 :]
+        for at, old in enumerate(row)
+        for new in {(old - 1) % 256, old + 1 & 255, old ^ 128, old ^ 8, 127}
+    ]
+    # Also without the first field, which may be required, and with a second member of the oneof.
+    for one in *changed, bytes(Rare(1, number=1))[2:], row + bytes(Rare(1, text=""))[2:]:
+        data = framed(row) + framed(one) + framed(bytes(300), b"\x12")
+        assert outcome(LOOP, page, data) == outcome(PLAIN, page, data), one
+
+
+@pytest.mark.slow
 def test_budget_ends_at_the_same_byte_as_without_the_loop():
     page, data = PAGES[Order], framed(USUAL) * 100
     needed = 5_000 - counted_outcome(PLAIN, page, data, 5_000)[1]
