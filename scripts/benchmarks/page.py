@@ -148,10 +148,14 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         """The server builds a reply from Python values, and the client reads every field. Each call has a deadline, a
         600-byte token and new trace headers. A row has seven fields, with a nested message, a timestamp and a map. A
         vector has 1,536 floats. 32 calls are in flight; 8 for 100 rows and for vectors, and 2 for 1,000 rows.
+        *Varied* rows have texts of random lengths with accents, numbers of up to eight digits, timestamps with
+        microseconds, up to three tags and two labels, and some fields unset. The other rows all have one shape.
 
         *orbit_net* uses its own generated messages, in pure Python. The others use protobuf in C: *grpcio* through
         `grpc.aio`, and `_pb2` through the native API.""",
-        {title: _relative(work) for work, title in _TYPICAL.items()} | _LARGE,
+        {title: _relative(work) for work, title in _TYPICAL.items()}
+        | _LARGE
+        | {"100 varied rows": _relative("varied-100")},
     ),
     "pure": (
         "Typical calls with protobuf in pure Python",
@@ -269,6 +273,11 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         "The echo on asyncio, with one option at a time. Traces include creating the caller's span context.",
         {"100 bytes, 64 in flight": _relative("unary"), "10 kB of JSON, 16 in flight": _relative("text")},
     ),
+    "gzip": (
+        "Compression",
+        "The echo with gzip in both directions, at each library's default level.",
+        {"10 kB of JSON, 16 in flight": _relative("text")},
+    ),
     "blocking": (
         "Blocking clients and handlers",
         "The echo of 100 bytes, or of 3 MB, on one channel.",
@@ -285,13 +294,13 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "web-server": (
         "Serving JSON over HTTP/1.1",
-        """Server CPU per Connect call with a string of 100 bytes, from connectrpc's client.
-        connectrpc's server runs on uvicorn with httptools and uvloop.""",
+        """Server CPU per Connect call with a string of 100 bytes, from connectrpc's client. Each request has a new
+        `traceparent` and `x-request-id`. connectrpc's server runs on uvicorn with httptools and uvloop.""",
         {title: _relative(work, ["server_us"]) for title, work in _WEB.items()},
     ),
     "web-client": (
         "Calling over HTTP/1.1",
-        "Client CPU per Connect call to our server, with the same message in binary.",
+        "Client CPU per Connect call to our server, with the same headers, and the same message in binary.",
         {title: _relative(work, ["cpu_us"]) for title, work in _WEB.items()},
     ),
     "memory": (

@@ -90,7 +90,7 @@ def _abused(name: str) -> list[Peer]:
 
 SECTIONS = {
     "typical": Section(
-        _TYPICAL,
+        (*_TYPICAL, "varied-100"),
         [_PB2[0], *_loops("orbit_net", "typical:OURS"), Peer("orbit_net, PyPy", "typical:OURS", pypy=True), *_PB2[1:]],
         has_protos=True,
     ),
@@ -164,6 +164,7 @@ SECTIONS = {
             Peer("traces, sampled", "orbit_observed:SAMPLED"),
         ],
     ),
+    "gzip": Section(("text",), [Peer("grpcio", "grpcio_gzip"), *_loops("orbit_net", "orbit_gzip")]),
     "blocking": Section(
         ("one-thread", "threads", "one-thread-3mb"),
         [

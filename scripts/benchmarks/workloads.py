@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -25,6 +26,12 @@ def check(received: object, expected: object) -> None:
     """Fail the measurement if a response is wrong."""
     if received != expected:
         raise ValueError(f"expected {expected!r:.200}, got {received!r:.200}")
+
+
+def trace_headers() -> tuple[tuple[str, str], ...]:
+    """Return the headers that differ in each request of a traced program."""
+    trace, span = os.urandom(24).hex(" ", -16).split()
+    return ("x-request-id", trace), ("traceparent", f"00-{trace}-{span}-01")
 
 
 class Meter:

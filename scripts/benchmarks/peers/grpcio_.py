@@ -23,12 +23,12 @@ async def _echo(requests: Any, context: Any) -> AsyncGenerator[bytes, None]:
 
 
 @asynccontextmanager
-async def serve(unary: Any = _unary, stream: Any = _echo) -> AsyncGenerator[str, None]:
+async def serve(unary: Any = _unary, stream: Any = _echo, **options: Any) -> AsyncGenerator[str, None]:
     methods = {
         UNARY.rpartition("/")[2]: grpc.unary_unary_rpc_method_handler(unary),
         STREAM.rpartition("/")[2]: grpc.stream_stream_rpc_method_handler(stream),
     }
-    server = grpc.aio.server()
+    server = grpc.aio.server(**options)
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, methods),))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
@@ -37,8 +37,8 @@ async def serve(unary: Any = _unary, stream: Any = _echo) -> AsyncGenerator[str,
 
 
 @asynccontextmanager
-async def connect(address: str) -> AsyncGenerator[Connection, None]:
-    async with grpc.aio.insecure_channel(address) as channel:
+async def connect(address: str, **options: Any) -> AsyncGenerator[Connection, None]:
+    async with grpc.aio.insecure_channel(address, **options) as channel:
         yield Connection(channel.unary_unary(UNARY), partial(_stream, channel.stream_stream(STREAM)))
 
 

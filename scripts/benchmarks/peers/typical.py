@@ -5,16 +5,16 @@ The server builds each reply and the client reads every field, so that a lazy de
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from importlib import import_module
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from ..workloads import Workloads, check, repeat
+from ..workloads import Workloads, check, repeat, trace_headers
 
 _ROWS = [
     (f"order-{n:08}", f"customers/{n % 100 * 7919}", n % 100 * 131, datetime(2026, 1, 1, 12, n % 60, tzinfo=UTC))
@@ -30,8 +30,11 @@ class Handlers:
 
     def __init__(self, shop: Any, paid: Any) -> None:
         self._shop, self._paid = shop, paid
+        self._states = [type(paid)(number) for number in range(3)]
 
     async def list(self, query: Any, context: Any = None) -> Any:
+        if query.filter == "varied":
+            return self._varied_page()
         order, money, paid = self._shop.Order, self._shop.Money, self._paid
         orders = [
             order(
@@ -47,6 +50,22 @@ class Handlers:
         ]
         return self._shop.Page(orders=orders, next="x")
 
+    def _varied_page(self) -> Any:
+        order, money, states = self._shop.Order, self._shop.Money, self._states
+        orders = [
+            order(
+                id=name,
+                customer=customer,
+                state=states[state],
+                total=money(currency="EUR", units=units, nanos=nanos),
+                created=created,
+                tags=tags,
+                labels=labels,
+            )
+            for name, customer, state, units, nanos, created, tags, labels in _varied_rows()
+        ]
+        return self._shop.Page(orders=orders, next="x")
+
     async def embed(self, query: Any, context: Any = None) -> Any:
         values = _matrix() if query.filter == "numpy" else [_FLOATS] * query.page_size
         return self._shop.Vectors(vectors=[self._shop.Vector(values=self._row(row)) for row in values])
@@ -57,14 +76,36 @@ class Handlers:
 
 
 @cache
+def _varied_rows() -> list[tuple[Any, ...]]:
+    """Return the values of 100 rows that differ in their lengths and in which fields are set."""
+    chance = Random(1)
+
+    def word() -> str:
+        return "".join(chance.choices("abcdefghijklmnopqrstuvwxyzé", k=chance.randint(1, 16)))
+
+    return [
+        (
+            name,
+            f"{word()} {word()}",
+            chance.randrange(3),
+            chance.randrange(10 ** chance.randint(1, 8)),
+            chance.choice([0, 990_000_000]),
+            created + timedelta(seconds=chance.random() * 1e7),
+            [word() for _ in range(chance.randrange(4))],
+            {word(): word() for _ in range(chance.randrange(3))},
+        )
+        for name, _, _, created in _ROWS[:100]
+    ]
+
+
+@cache
 def _matrix() -> Any:
     return import_module("numpy").array([_FLOATS] * 16, "float32")
 
 
 def new_metadata() -> tuple[tuple[str, str], ...]:
     """Return the token and new trace headers."""
-    trace, span = os.urandom(24).hex(" ", -16).split()
-    return ("authorization", _TOKEN), ("x-request-id", trace), ("traceparent", f"00-{trace}-{span}-01")
+    return ("authorization", _TOKEN), *trace_headers()
 
 
 def _workloads(query: Any, list_orders: Any, embed: Any, *, pb2: bool) -> Workloads:
@@ -87,6 +128,23 @@ def _workloads(query: Any, list_orders: Any, embed: Any, *, pb2: bool) -> Worklo
         ]
         check(len(read), size)
 
+    async def varied_rows(_: int) -> None:
+        read = [
+            (
+                order.id,
+                order.customer,
+                order.state,
+                order.total.currency,
+                order.total.units,
+                order.total.nanos,
+                order.created.ToDatetime() if pb2 else order.created,
+                list(order.tags),
+                dict(order.labels),
+            )
+            for order in (await call(list_orders, 100, "varied")).orders
+        ]
+        check(len(read), 100)
+
     async def vectors(_: int) -> None:
         check(len([list(vector.values) for vector in (await call(embed, 16)).vectors]), 16)
 
@@ -98,6 +156,7 @@ def _workloads(query: Any, list_orders: Any, embed: Any, *, pb2: bool) -> Worklo
     return {
         "one-row": partial(repeat, partial(rows, 1), 1),
         **{f"rows-{size}": partial(repeat, partial(rows, size), callers[size]) for size in callers},
+        "varied-100": partial(repeat, varied_rows, callers[100]),
         "vectors": partial(repeat, vectors, 8),
         "numpy": partial(repeat, arrays, 8),
     }

@@ -1,4 +1,7 @@
-"""A unary Connect method over HTTP/1.1, without compression. It echoes a ``google.protobuf.Mixin``."""
+"""A unary Connect method over HTTP/1.1, without compression. It echoes a ``google.protobuf.Mixin``.
+
+Each request has new trace headers, as real ones do. With a constant head, a server could skip parsing it.
+"""
 
 import threading
 from collections.abc import AsyncGenerator
@@ -17,6 +20,7 @@ from orbit_net.client import Channel, Stub
 from orbit_net.server import Server, Service
 
 from ..echo import SERVICE, UNARY, Connection
+from ..workloads import trace_headers
 
 
 @dataclass(eq=False, repr=False)
@@ -36,7 +40,7 @@ class _Echo(Service):
 
 class _Stub(Stub):
     async def unary(self, text: str) -> str:
-        return (await self._unary_unary(UNARY, Mixin(name=text), Mixin)).name
+        return (await self._unary_unary(UNARY, Mixin(name=text), Mixin, metadata=trace_headers())).name
 
 
 @asynccontextmanager
@@ -92,7 +96,8 @@ async def _connect_connectrpc(address: str, *, json: bool) -> AsyncGenerator[Con
     from connectrpc.codec import proto_json_codec
 
     async def unary(text: str) -> str:
-        return (await client.execute_unary(request=method.input(name=text), method=method)).name
+        request, headers = method.input(name=text), dict(trace_headers())
+        return (await client.execute_unary(request=request, method=method, headers=headers)).name
 
     method, codec = _method(), proto_json_codec() if json else None
     async with ConnectClient(f"http://{address}", codec=codec, accept_compression=(), send_compression=None) as client:
