@@ -16,7 +16,7 @@ from orbit_net._rpc.http2.header_block import HeaderBlock
 from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderEncoder, HeaderTemplate, list_size
 from orbit_net._rpc.server.request import metadata_of, read_request
 from orbit_net._rpc.server.web import dispatcher, http1, plain, protocols, responses
-from orbit_net._rpc.server.web.http1 import HeadCache
+from orbit_net._rpc.server.web.heads import PlainHeads
 from orbit_net.server import ServerSettings, current_call
 from orbit_net.status import Status
 from support.echo import Echo
@@ -103,7 +103,7 @@ async def test_changing_metadata_does_not_affect_later_calls_with_the_same_heade
             assert call.trailing_metadata.pop("key") == "reply"
 
 
-async def test_http1_responses_are_the_same_with_and_without_the_request_header_cache(monkeypatch):
+async def test_http1_responses_are_the_same_with_and_without_the_plain_head_parser(monkeypatch):
     def request(padding, size):
         body = b'{"service":"%s"}' % (b"s" * size)
         head = b"POST /test.Notes/Write HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
@@ -126,7 +126,7 @@ async def test_http1_responses_are_the_same_with_and_without_the_request_header_
         return seen
 
     cached = await responses()
-    monkeypatch.setattr(HeadCache, "find", lambda *_: None)
+    monkeypatch.setattr(PlainHeads, "parse", lambda *_: None)
     assert cached == await responses()
     assert [status for status, _ in cached if status in (200, 431)] == [200] * 8 + [431, 200]
 
@@ -167,6 +167,7 @@ async def test_responses_are_the_same_with_and_without_the_cached_heads(transpor
         monkeypatch.setattr(module, "head_template", responses.head_template.__wrapped__)
     monkeypatch.setattr(responses, "_variant", responses._variant.__wrapped__)
     monkeypatch.setattr(http1, "_constant_head", http1._constant_head.__wrapped__)
+    monkeypatch.setattr(http1, "_date_line", http1._date_line.__wrapped__)
     assert cached == await replies()
     assert {response.status for response in cached} >= {200, 201, 401, 404, 415}
     assert any(response.headers.get("cache-control") == "private" for response in cached)

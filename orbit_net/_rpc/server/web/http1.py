@@ -1,7 +1,7 @@
 """HTTP/1.1 connections of a server (RFC 9112).
 
-h11 parses the requests, with a new parser for each. Responses do not pass through it: it would validate and rebuild
-their constant headers every time, which costs more than the call itself.
+h11 parses the requests, with a new parser for each, except those with a plain head (:mod:`.heads`). Responses do not
+pass through it: it would validate and rebuild their constant headers every time, which costs more than the call itself.
 
 As for HTTP/2, a reader and a writer task own the byte stream, and handlers only queue. The reader keeps reading while a
 handler runs, because a closed connection is the only way for a client to cancel.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 import re
-from functools import cache
+from functools import cache, lru_cache
 from http import HTTPStatus
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
@@ -26,6 +26,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.http2.connection_age import ConnectionAge
 from orbit_net._rpc.server.web.dispatcher import HttpError
 from orbit_net._rpc.server.web.exchange import BufferedExchange, Request, is_host
+from orbit_net._rpc.server.web.heads import FIELD_OVERHEAD, PlainHeads
 from orbit_net._rpc.transport.delivery import Delivery
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._rpc.transport.loss import LOST, describe_loss
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.call import ServerStream
     from orbit_net._rpc.server.context import ServerContext
     from orbit_net._rpc.server.web.dispatcher import Dispatcher
+    from orbit_net._rpc.server.web.heads import PlainHead
     from orbit_net._rpc.transport.timers import Timer
 
 _log: Final = logging.getLogger("orbit_net.net")
@@ -61,17 +63,12 @@ _FLUSH: Final = 5.0
 _LINGER: Final = 1.0
 """Seconds that a closing connection keeps reading. Closing with unread data would send a TCP reset."""
 _CLOSE_TIMEOUT: Final = 1.0
-_FIELD_OVERHEAD: Final = 28
-"""HTTP/2 counts 32 bytes for each field, of which the colon, the space and the line ending are four."""
 _AUTHORITY: Final = re.compile(rb"\Ahttps?://([^/?]*)/?", re.IGNORECASE)
 _EMPTY_LINES: Final = re.compile(rb"\A(?:\r\n)+")
 _REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _FRAMING: Final = frozenset({b"connection", b"content-length", b"transfer-encoding"})
 _FIELD_LINE: Final = re.compile(rb"[!#-'*+.0-9^-z|~-]+: [^\x00-\x08\n-\x1f\x7f]*\r\n")
-_MAX_HEADS: Final = 4
-_MAX_SIZE: Final = 4_096
-_LENGTH: Final = re.compile(rb"\r\n[Cc]ontent-[Ll]ength: ([0-9]{1,9})(?=\r\n)")
 
 
 @cache
@@ -86,6 +83,11 @@ def _field_lines(fields: Sequence[Field]) -> bytes:
     if not all(map(_FIELD_LINE.fullmatch, lines)):
         raise LocalProtocolError("a header has a character that HTTP/1.1 does not allow")
     return b"".join(lines)
+
+
+@lru_cache(maxsize=1)
+def _date_line(field: Field) -> bytes:
+    return _field_lines([field])
 
 
 class Http1Exchange(BufferedExchange):
@@ -128,7 +130,9 @@ class Http1Exchange(BufferedExchange):
         if self._connection.draining or self.error_status == 408:
             self.keep_alive = False
         closing = b"" if self.keep_alive else b"connection: close\r\n"
-        return b"".join((_constant_head(template), _field_lines(extra) if extra else b"", framing, closing, b"\r\n"))
+        # Most responses add only the date, which need not be validated again within its second.
+        lines = _date_line(extra[0]) if len(extra) == 1 and extra[0][0] == b"date" else _field_lines(extra)
+        return b"".join((_constant_head(template), lines, framing, closing, b"\r\n"))
 
     def start(self, template: HeaderTemplate, extra: Sequence[Field]) -> None:
         if not self.finished:
@@ -212,7 +216,9 @@ class Http1Connection:
         self._dispatcher = dispatcher
         self._submit = submit
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=settings.max_header_list)
-        self._heads = HeadCache()
+        self._heads = PlainHeads(dispatcher, settings.max_header_list)
+        self._body_left = 0
+        """Bytes of the body after a plain head that have yet to arrive. h11 sees none of that request."""
         self._fair_queue = current_fair_queue()
         self._send_now: Callable[[list[bytes]], bool] | None = getattr(transport, "send_now", None)
         self._exchange: Http1Exchange | None = None
@@ -337,11 +343,14 @@ class Http1Connection:
 
     def _received(self, data: bytes) -> None:
         exchange = self._exchange
-        if exchange is None and not (self._unparsed or self._writing) and (known := self._heads.find(data)):
-            exchange = self._exchange = Http1Exchange(self, known[0], b"1.1")
-            exchange.feed(known[1], last=True)
-            self._read_due = inf
-            self._dispatch(exchange)
+        if exchange is None and not (self._unparsed or self._writing) and (head := self._heads.parse(data)):
+            self._begin_plain(head, data[len(head.data) :])
+            return
+        if exchange is not None and self._body_left:
+            self._feed_plain(exchange, data)
+            if exchange.released:
+                self._discarded += len(data)
+                self._next_request()
             return
         self._http.receive_data(data)
         if exchange is None or exchange.complete:
@@ -351,6 +360,26 @@ class Http1Connection:
         elif exchange.released:
             self._discarded += len(data)
         self._parse()
+
+    def _begin_plain(self, head: PlainHead, rest: bytes) -> None:
+        exchange = self._exchange = Http1Exchange(self, head.request, b"1.1")
+        self._first_due, self._discarded, self._body_left = inf, 0, head.length
+        self._feed_plain(exchange, rest)
+        if (call := self._heads.dispatch(head, exchange)) is not None:
+            self._submit(call)
+
+    def _feed_plain(self, exchange: Http1Exchange, data: bytes) -> None:
+        """Pass on a part of the body after a plain head, and keep what follows the body for the next request."""
+        left = self._body_left
+        if len(data) < left:
+            self._body_left -= len(data)
+            exchange.feed(data)
+            self._expect_body()
+            return
+        self._body_left, self._read_due = 0, inf
+        exchange.feed(data[:left], last=True)
+        if len(data) > left:
+            self._new_parser(data[left:])
 
     async def _parse_chunks(self) -> None:
         while self._has_chunks:
@@ -379,13 +408,10 @@ class Http1Connection:
             self._reject(error.error_status_hint, str(error))
             return
         if is_new:
-            self._dispatch(exchange)
+            if (call := self._dispatcher.dispatch(exchange)) is not None:
+                self._submit(call)
         elif exchange.released:
             self._next_request()
-
-    def _dispatch(self, exchange: Http1Exchange) -> None:
-        if (call := self._dispatcher.dispatch(exchange)) is not None:
-            self._submit(call)
 
     def _parse_head(self) -> Http1Exchange | None:
         http = self._http
@@ -405,7 +431,7 @@ class Http1Connection:
         if absolute := _AUTHORITY.match(target):  # its host replaces the header (RFC 9112 §3.2.2)
             target = b"/" + target[absolute.end() :]
             headers = [(name, absolute[1] if name == b"host" else value) for name, value in headers]
-        request = Request(event.method, target, headers, size + _FIELD_OVERHEAD * len(headers))
+        request = Request(event.method, target, headers, size + FIELD_OVERHEAD * len(headers))
         self._exchange = Http1Exchange(self, request, event.http_version)
         self._exchange.awaits_continue = http.they_are_waiting_for_100_continue
         if not event.http_version.startswith(b"1."):
@@ -419,7 +445,6 @@ class Http1Connection:
                 "a header is folded, content-length is repeated, or a line does not end with CRLF"
             )
         if not request.get(b"transfer-encoding"):
-            self._heads.add(buffered[:size], request)
             # Fast path: the body has arrived with the head. h11 has validated its length.
             if (length := int(request.get(b"content-length") or 0)) <= len(rest):
                 self._end_request(self._exchange, rest[:length], rest[length:])
@@ -627,44 +652,3 @@ class Http1Connection:
     def __repr__(self) -> str:
         state = "closing" if self._closing else "idle" if self._exchange is None else "busy"
         return f"<Http1Connection {self.peer} {state}>"
-
-
-class HeadCache:
-    """The last few valid heads. A match has the same bytes, apart from the digits of ``content-length``."""
-
-    def __init__(self) -> None:
-        self._requests: dict[tuple[bytes, bytes], Request] = {}
-
-    def add(self, head: bytes, request: Request) -> None:
-        """Retain a head that h11 has accepted, and that has no ``transfer-encoding``."""
-        key, length = _split(head, len(head))
-        # A second length, or one in another spelling, would not be compared with the body.
-        if request.size <= _MAX_SIZE and head.lower().count(b"content-length") == bool(length):
-            if len(self._requests) >= _MAX_HEADS:
-                del self._requests[next(iter(self._requests))]
-            self._requests[key] = request
-
-    def find(self, data: bytes) -> tuple[Request, bytes] | None:
-        """Return the request and its body if ``data`` is exactly one request with a known head."""
-        end = data.find(b"\r\n\r\n", 0, _MAX_SIZE) + 4
-        key, length = _split(data, end)
-        known = self._requests.get(key)
-        if known is None or len(data) - end != int(length or 0):
-            return None
-        before = known.get(b"content-length") or b""
-        if length == before:
-            return known, data[end:]
-        headers = [(name, length if name == b"content-length" else value) for name, value in known.headers]
-        size = known.size + len(length) - len(before)
-        request = Request(known.method, b"%s?%s" % (known.path.encode("latin-1"), known.query), headers, size)
-        if size <= known.size:  # a longer head may exceed the limit that the plan was checked against
-            request.plan, request.timeout = known.plan, known.timeout
-        return request, data[end:]
-
-
-def _split(data: bytes, end: int) -> tuple[tuple[bytes, bytes], bytes]:
-    """Return the parts of the head ``data[:end]`` around the value of its ``content-length``, and that value."""
-    found = _LENGTH.search(data, 0, end)
-    if found is None:
-        return (data[:end], b""), b""
-    return (data[: found.start(1)], data[found.end() : end]), found[1]
