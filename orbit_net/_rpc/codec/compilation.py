@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 
 _RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {"new": object.__new__}
-_WARM_UP: Final = 65_536
-"""Bytes of a list's messages after which its row loop is compiled. By then it would have saved about that time."""
+_WARM_UP: Final = 262_144
+"""Bytes of a list's messages after which its row loop is compiled. That takes 8 ms, which as many bytes repay."""
 
 
 def encoder_of(cls: type[Message]) -> Encode:

@@ -388,7 +388,7 @@ def _read_element(source: Source, kind: Kind, label: str) -> None:
 def _read_more_rows(source: Source, field: Field, local: str, *, counted: bool) -> None:
     """After an element of a list, let the row loop read the next ones."""
     resume = f"resume_{field.number}"
-    condition = f"end - position > {_MORE_ROWS} and position > {resume} and data[position] == {field.tag()}"
+    condition = f"position > {resume} and end - position > {_MORE_ROWS} and data[position] == {field.tag()}"
     with source.block(f"if {condition}{' and state.__class__ is Blocks' if counted else ''}:"):
         source.line(f"position, {resume} = rows_{field.number}(data, position, end, depth, state, {local})")
 

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 _BATCH: Final = 1_000
 """Blocks that are taken together: a twelfth of a slice, so that slices keep their length."""
-_MIN_HITS: Final = 2
+_MIN_HITS: Final = 4
 """Rows that save about as much time as a miss wastes."""
 _PAUSE: Final = 32
-"""Rows that are left to the general decoder after a miss with fewer hits. A list of misses then loses about 3 %."""
+"""Rows that are left to the general decoder after a miss with fewer hits. That bounds the waste on a list of misses."""
 _MISSES: Final = (IndexError, KeyError, TypeError, ValueError, struct.error)
 
 
