@@ -134,7 +134,7 @@ conformance: .venv-full/installed ## run the official protobuf conformance suite
 connect-conformance: .venv-full/group-integrations ## run the Connect conformance suite: server and client on both loops, and ASGI
 	$(BIN)/python scripts/connect_conformance $(call pick,--loop asyncio --mode server --mode client)
 
-web-clients: .venv-full/installed .venv-web/ready ## call the web example with curl, buf and Chromium, and check its OpenAPI document
+web-clients: .venv-full/installed .venv-web/ready docs ## call the web example with curl, buf and Chromium, and check its OpenAPI document and the manual's layout
 	@if ! $(MAKE) -s .tools/web/installed 2> /dev/null; then $(call without,the web clients (need npm and its registry)); exit; fi; \
 	$(call isolated,$(BIN)/pytest -q tests/web_clients $(addprefix --ignore=,$(WEB_CHANNEL)))
 
