@@ -18,7 +18,7 @@ from typing import Any, Final, Self
 import anyio
 from clusters.processes import Processes
 
-from orbit_net._tools.cli import invoke
+from orbit_net._tools.cli.actors import invoke
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net.cli import main
 from orbit_net.client import Channel

@@ -83,7 +83,7 @@ def test_dockerfile_copies_existing_files_and_installs_pinned_packages():
     for name in (name for names in copied for name in names):
         assert (ROOT / name).exists(), name
         assert is_sent(Path(name)), name
-    assert is_sent(Path("orbit_net/_tools/cli/health.py"))
+    assert is_sent(Path("orbit_net/_tools/cli/rpc/health.py"))
     assert not any(is_sent(Path(name)) for name in (".git", "tests/conftest.py", "orbit_net/cli/__pycache__/a.pyc"))
 
     [installed] = re.findall(r"pip .* install .* \. (.*)", "\n".join(text for _, text in instructions()))

@@ -22,7 +22,7 @@ from orbit_net._cluster.node.kinds import FilePath
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.files import CustomSyncFiles, full_sync
 from orbit_net._cluster.wal.record_log import RecordLog
-from orbit_net._tools.cli.requests import open_input
+from orbit_net._tools.cli.schema.requests import open_input
 from orbit_net.cli import main as command_line
 from orbit_net.client import Channel
 from orbit_net.compiler.errors import CompileError

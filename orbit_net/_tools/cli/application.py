@@ -29,35 +29,40 @@ class Command(NamedTuple):
 
 
 COMMANDS: Final = {
-    "backup": Command("orbit_net._tools.cli.backup", "back up the keys and the state of the actors of a cluster"),
+    "backup": Command("orbit_net._tools.cli.etcd.backup", "back up the keys and the state of the actors of a cluster"),
     "bench": Command("orbit_net._tools.cli.bench", "load-test a server, and report throughput and latency"),
-    "call": Command("orbit_net._tools.cli.call", "call a method of any server"),
-    "codec": Command("orbit_net._tools.cli.codec", "inspect the compiled codec", is_plain=True),
-    "config": Command("orbit_net._tools.cli.config", "check and show the configuration of a node"),
-    "describe": Command("orbit_net._tools.cli.describe", "print the .proto definitions of services and messages"),
+    "call": Command("orbit_net._tools.cli.rpc.call", "call a method of any server"),
+    "codec": Command("orbit_net._tools.cli.codegen.codec", "inspect the compiled codec", is_plain=True),
+    "config": Command("orbit_net._tools.cli.node.config", "check and show the configuration of a node"),
+    "describe": Command("orbit_net._tools.cli.rpc.describe", "print the .proto definitions of services and messages"),
     "gen": Command(
-        "orbit_net._tools.cli.gen", "generate messages, stubs and service bases from .proto files", is_plain=True
+        "orbit_net._tools.cli.codegen.gen",
+        "generate messages, stubs and service bases from .proto files",
+        is_plain=True,
     ),
     "grpcio-wheel": Command(
-        "orbit_net._tools.cli.grpcio_wheel", "write a wheel that makes 'import grpc' use orbit_net", is_plain=True
+        "orbit_net._tools.cli.codegen.grpcio_wheel",
+        "write a wheel that makes 'import grpc' use orbit_net",
+        is_plain=True,
     ),
     "grpcio-which": Command(
-        "orbit_net._tools.cli.grpcio_which", "show which implementation 'import grpc' gives", is_plain=True
+        "orbit_net._tools.cli.codegen.grpcio_which", "show which implementation 'import grpc' gives", is_plain=True
     ),
-    "health": Command("orbit_net._tools.cli.health", "check a server's health", is_plain=True, usage_status=1),
-    "invoke": Command("orbit_net._tools.cli.invoke", "invoke a method of an actor"),
-    "kv": Command("orbit_net._tools.cli.kv", "read, write and watch the keys of a cluster, or of an etcd"),
-    "list": Command("orbit_net._tools.cli.list", "list the services of a server, or the methods of a service"),
+    "health": Command("orbit_net._tools.cli.rpc.health", "check a server's health", is_plain=True, usage_status=1),
+    "invoke": Command("orbit_net._tools.cli.actors.invoke", "invoke a method of an actor"),
+    "kv": Command("orbit_net._tools.cli.etcd.kv", "read, write and watch the keys of a cluster, or of an etcd"),
+    "list": Command("orbit_net._tools.cli.rpc.list", "list the services of a server, or the methods of a service"),
     "members": Command(
-        "orbit_net._tools.cli.members", "list, add and remove the members of a cluster, and recover from their loss"
+        "orbit_net._tools.cli.etcd.members",
+        "list, add and remove the members of a cluster, and recover from their loss",
     ),
-    "move-leader": Command("orbit_net._tools.cli.move_leader", "transfer Raft leadership to another member"),
-    "serve": Command("orbit_net._tools.cli.serve", "run a node, or the services of a module"),
-    "snapshot": Command("orbit_net._tools.cli.snapshot", "save all keys of a cluster; check and restore backups"),
-    "state": Command("orbit_net._tools.cli.state", "list, repair, check and copy the state of durable actors"),
-    "status": Command("orbit_net._tools.cli.status", "show the nodes of a cluster and their problems"),
-    "top": Command("orbit_net._tools.cli.top", "monitor a cluster live"),
-    "tx": Command("orbit_net._tools.cli.tx", "list a node's transactions, and resolve those in doubt"),
+    "move-leader": Command("orbit_net._tools.cli.etcd.move_leader", "transfer Raft leadership to another member"),
+    "serve": Command("orbit_net._tools.cli.node.serve", "run a node, or the services of a module"),
+    "snapshot": Command("orbit_net._tools.cli.etcd.snapshot", "save all keys of a cluster; check and restore backups"),
+    "state": Command("orbit_net._tools.cli.actors.state", "list, repair, check and copy the state of durable actors"),
+    "status": Command("orbit_net._tools.cli.cluster.status", "show the nodes of a cluster and their problems"),
+    "top": Command("orbit_net._tools.cli.cluster.top", "monitor a cluster live"),
+    "tx": Command("orbit_net._tools.cli.actors.tx", "list a node's transactions, and resolve those in doubt"),
 }
 
 

@@ -156,7 +156,7 @@ def test_invoke_command_reads_arguments_from_a_file_or_stdin(operated, capsys, t
     file = tmp_path / "arguments.json"
     file.write_text('{"text": "Zoë"}\n', "utf-8-sig")
     with file.open() as opened:
-        monkeypatch.setattr("orbit_net._tools.cli.requests._STANDARD_INPUT", opened.fileno())
+        monkeypatch.setattr("orbit_net._tools.cli.schema.requests._STANDARD_INPUT", opened.fileno())
         for source in (f"@{file}", "-"):
             assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "say", source]) == 0
             assert capsys.readouterr().out == '"Zoë"\n'
@@ -177,7 +177,7 @@ def test_invoke_indents_the_lines_of_an_actors_error(operated, capsys):
 
 @pytest.mark.slow
 def test_invoke_command_names_the_pending_method_while_waiting_and_on_timeout(operated, capsys, monkeypatch):
-    monkeypatch.setattr("orbit_net._tools.cli.invoke._NOTICE_AFTER", 0)
+    monkeypatch.setattr("orbit_net._tools.cli.actors.invoke._NOTICE_AFTER", 0)
     assert main(["invoke", "--plaintext", operated.address, "Parrot/stuck", "hang", "--max-time=1"]) == 68
     errors = capsys.readouterr().err
     assert "orbit-net: waiting for Parrot/stuck to return from hang" in errors

@@ -16,8 +16,8 @@ from orbit_net._cluster.silence import PeerKind, keepalive_for, noticing_silence
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, PacedKeepalive
 from orbit_net._rpc.transport.connection import Connection
 from orbit_net._rpc.transport.delivery import Delivery
+from orbit_net._tools.cli.cluster.status import watch_of
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.status import watch_of
 from orbit_net.actors import Actor, connect, transactional
 from orbit_net.client import ChannelSettings, KeepaliveSettings, TransportConfig
 from orbit_net.directory import EtcdClient, StaticNodeResolver

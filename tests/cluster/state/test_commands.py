@@ -7,8 +7,8 @@ import anyio
 import pytest
 
 from orbit_net._cluster.state.store import Write
+from orbit_net._tools.cli.actors.state_actors import read_new_state
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
-from orbit_net._tools.cli.state_actors import read_new_state
 from orbit_net.cli import main
 from orbit_net.model import Int32Key
 from orbit_net.node import NodeConfig, OrbitNode

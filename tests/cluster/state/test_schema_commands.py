@@ -13,7 +13,7 @@ import pytest
 
 from orbit_net._cluster.actors.durable import migration
 from orbit_net._cluster.node import schemas
-from orbit_net._tools.cli import state_survey
+from orbit_net._tools.cli.actors import state_survey
 from orbit_net._tools.cli.failure import RPC_STATUS
 from orbit_net.cli import main
 from orbit_net.client import Channel

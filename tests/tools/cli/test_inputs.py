@@ -12,7 +12,7 @@ from grpclib.const import Cardinality, Handler
 
 import orbit_net.cli
 from orbit_net._tools.cli.encoding import tolerate_any_output
-from orbit_net._tools.cli.requests import open_input
+from orbit_net._tools.cli.schema.requests import open_input
 from orbit_net.cli import main
 from orbit_net.compiler.frontend.wire import delimited
 from orbit_net.server import Server, Service, current_call
@@ -132,6 +132,6 @@ def test_describe_reads_a_proto_file_in_another_encoding(encoding, tmp_path, cap
 @pytest.mark.parametrize("size", [1, 3, 100])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 async def test_input_with_a_bom_is_decoded_in_chunks_of_any_size(tmp_path, monkeypatch, encoding, size):
-    monkeypatch.setattr("orbit_net._tools.cli.requests._PIECE", size)
+    monkeypatch.setattr("orbit_net._tools.cli.schema.requests._PIECE", size)
     (tmp_path / "input").write_text('\ufeff["é😀"]', encoding=encoding)
     assert "".join([text async for text in open_input(f"@{tmp_path / 'input'}")]) == '["é😀"]'

@@ -26,9 +26,9 @@ from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.figures import count, latency, rate
 from orbit_net._tools.cli.option import option
 from orbit_net._tools.cli.parameters import Json, Target
-from orbit_net._tools.cli.requests import requests_in
 from orbit_net._tools.cli.schema import DescribedMethod, SchemaOptions, find_method, open_schema
 from orbit_net._tools.cli.schema.message_formats import JsonFormat
+from orbit_net._tools.cli.schema.requests import requests_in
 from orbit_net._tools.cli.signals import stopping
 from orbit_net.benchmark import LoadSettings, RepeatedCall, Run, StreamLimits
 from orbit_net.client import Channel

@@ -14,8 +14,8 @@ import typer
 from orbit_net._cluster.directory.etcd.client import end_of
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import input_lines
-from orbit_net._tools.cli.etcd_output import print_json, print_pair, print_pairs
-from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
+from orbit_net._tools.cli.etcd.output import print_json, print_pair, print_pairs
+from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
 from orbit_net._tools.cli.parameters import Json

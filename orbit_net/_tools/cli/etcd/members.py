@@ -10,12 +10,12 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.homes.core import MEMORY, UNKNOWN, names
 from orbit_net._cluster.node.backup.recovery import BUMP, force_new_cluster
-from orbit_net._tools.cli.backup_files import Bump, ConfigFile, as_line, read_file
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd_output import print_json
-from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member, find_member, members_of
+from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, as_line, read_file
+from orbit_net._tools.cli.etcd.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate
+from orbit_net._tools.cli.etcd.output import print_json
+from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member, find_member, members_of
 from orbit_net._tools.cli.failure import CommandError
-from orbit_net._tools.cli.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net.errors import RpcError
 from orbit_net.node import NodeConfig

@@ -7,7 +7,7 @@ from dataclasses import asdict
 import anyio
 import pytest
 
-from orbit_net._tools.cli import status
+from orbit_net._tools.cli.cluster import status
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.connectivity import BrokenLink
 from orbit_net._tools.cli.cluster.node_list import NodeList

@@ -10,8 +10,8 @@ import sys
 import pytest
 from anyio.from_thread import start_blocking_portal
 
+from orbit_net._tools.cli.etcd.kv import read_txn
 from orbit_net._tools.cli.failure import CommandError
-from orbit_net._tools.cli.kv import read_txn
 from orbit_net.cli import main
 from support.etcd_server import BINARY, etcd
 from support.etcdctl import etcdctl, needs_etcdctl

@@ -8,8 +8,8 @@ from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json, MaybeTarget, Name
+from orbit_net._tools.cli.rpc.schema_session import schema_session
 from orbit_net._tools.cli.schema import Schema, SchemaOptions
-from orbit_net._tools.cli.schema_session import schema_session
 
 
 def run(

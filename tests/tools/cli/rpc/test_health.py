@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from orbit_net import sync
-from orbit_net._tools.cli import health
+from orbit_net._tools.cli.rpc import health
 from orbit_net.cli import main
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 from orbit_net.testing import virtual_time

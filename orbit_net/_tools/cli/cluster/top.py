@@ -12,8 +12,7 @@ import typer
 from rich.console import Console
 from rich.live import Live
 
-from orbit_net._tools.cli import status
-from orbit_net._tools.cli.cluster import Screen, View
+from orbit_net._tools.cli.cluster import Screen, View, status
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.overview import overview

@@ -14,8 +14,8 @@ from orbit_net._cluster.actors.durable.schema_guard import approve
 from orbit_net._cluster.node.state import StoreKind, new_store, sqlite_file, store_kind
 from orbit_net._cluster.state.copying import copy as copy_records
 from orbit_net._cluster.state.identity import ID_FORM, accept_store
-from orbit_net._tools.cli import state_actors, state_schemas
-from orbit_net._tools.cli.backup_files import ConfigFile
+from orbit_net._tools.cli.actors import state_actors, state_schemas
+from orbit_net._tools.cli.etcd.backup_files import ConfigFile
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import StorageError

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from orbit_net._cluster.homes.core import names, shards_of
 from orbit_net._cluster.homes.encoding import encode_states, view_from_proto
-from orbit_net._tools.cli.etcd_session import any_member
+from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net.errors import RpcError
 from orbit_net.model import NodeId

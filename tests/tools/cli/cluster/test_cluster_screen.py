@@ -14,8 +14,8 @@ from orbit_net._tools.cli.cluster.node_list import NodeList
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.overview import overview
 from orbit_net._tools.cli.cluster.picture import Picture, heading_line, table_lines
+from orbit_net._tools.cli.cluster.top import keys_in
 from orbit_net._tools.cli.cluster.view import View
-from orbit_net._tools.cli.top import keys_in
 from orbit_net.proto.orbit.node import GetReportResponse, OpenTransactionReport, RaftReport, TransactionReport
 from support.fake_nodes import report
 

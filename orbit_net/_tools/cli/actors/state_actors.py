@@ -18,13 +18,13 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._base.strict_json import read_json, unique_fields
 from orbit_net._cluster.state.ids import id_of, reference_of
-from orbit_net._tools.cli.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
+from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text, readable
-from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
+from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net._tools.cli.parameters import Json
-from orbit_net._tools.cli.requests import names_input
+from orbit_net._tools.cli.schema.requests import names_input
 from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.node import (
     GetStateRequest,

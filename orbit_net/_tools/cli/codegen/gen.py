@@ -165,7 +165,7 @@ def _inputs(options: argparse.Namespace) -> Inputs:
         if not options.protos and config_in(Path()) is None:
             options.usage_error("specify PROTO or --reflect: the current folder has no buf.yaml or buf.work.yaml")
         return find_inputs(options.protos or [str(config_in(Path()))], options.proto_path)
-    from orbit_net._tools.cli.gen_reflection import with_reflected  # noqa: PLC0415
+    from orbit_net._tools.cli.codegen.gen_reflection import with_reflected  # noqa: PLC0415
 
     inputs = find_inputs(options.protos, options.proto_path)
     for target in options.reflect:

@@ -6,8 +6,8 @@ import anyio
 import typer
 
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd_output import print_json
-from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member, find_member, leader, members_of
+from orbit_net._tools.cli.etcd.output import print_json
+from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member, find_member, leader, members_of
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import RpcError
 from orbit_net.proto.etcdserverpb import MoveLeaderRequest, MoveLeaderResponse

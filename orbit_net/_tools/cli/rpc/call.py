@@ -16,9 +16,9 @@ from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connec
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError, print_lines, status_lines
 from orbit_net._tools.cli.option import option
 from orbit_net._tools.cli.parameters import Json, Target
-from orbit_net._tools.cli.requests import requests_in
 from orbit_net._tools.cli.schema import DescribedMethod, Schema, SchemaOptions, find_method, open_schema
 from orbit_net._tools.cli.schema.message_formats import JsonFormat, MessageFormat, TextFormat, parsed
+from orbit_net._tools.cli.schema.requests import requests_in
 from orbit_net.client import ClientStream, MetadataLike
 from orbit_net.errors import RpcError
 

@@ -10,11 +10,11 @@ import typer
 
 from orbit_net._cluster.homes.core import names
 from orbit_net._cluster.node.backup.file import BackupWriter
-from orbit_net._tools.cli.backup_files import Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
+from orbit_net._tools.cli.etcd.backup_files import Progress, as_line, read_file, replacing, summary
+from orbit_net._tools.cli.etcd.homes import ask_homes, survey
+from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
-from orbit_net._tools.cli.homes import ask_homes, survey
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.proto.orbit.node import BackupRequest, StatePart
 from orbit_net.proto.orbit.node.services import HomesServiceStub

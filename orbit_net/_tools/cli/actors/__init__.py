@@ -1,0 +1,1 @@
+"""The commands for actors and transactions: ``invoke``, ``state`` and ``tx``."""

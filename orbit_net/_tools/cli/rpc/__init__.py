@@ -1,0 +1,1 @@
+"""The commands for any gRPC server: ``call``, ``list``, ``describe`` and ``health``."""
