@@ -19,8 +19,8 @@ import anyio
 from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.client.balancer.plan import CONNECTION_CAP
 from orbit_net._rpc.client.config.method_table import USER_AGENT
-from orbit_net._rpc.transport.address import TcpAddress, parse_target
-from orbit_net._rpc.transport.proxy import ENVIRONMENT
+from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
+from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT
 from orbit_net.client import (
     BackoffPolicy,
     Channel,
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from orbit_net._rpc.transport.connection import Connection
-    from orbit_net._rpc.transport.credentials import Credentials
+    from orbit_net._rpc.transport.security.credentials import Credentials
     from orbit_net.client import Balancing, TlsConfig, WebProtocol
     from orbit_net.grpcio._credentials import Security
 
@@ -57,7 +57,7 @@ _log = logging.getLogger("orbit_net.grpcio")
 def _credentials(config: TlsConfig) -> TlsConfig | Credentials:
     if sys.platform == "emscripten":  # the browser does TLS
         return config
-    from orbit_net._rpc.transport.credentials import CommonNameCredentials  # noqa: PLC0415 - not for plaintext
+    from orbit_net._rpc.transport.security.credentials import CommonNameCredentials  # noqa: PLC0415 - not for plaintext
 
     return CommonNameCredentials.for_client(config)
 

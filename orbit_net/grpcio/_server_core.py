@@ -14,9 +14,9 @@ from orbit_net._rpc.http2.settings import STREAM_WINDOW
 from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.server.settings import ServerSettings
-from orbit_net._rpc.transport.address import TcpAddress, parse_target
-from orbit_net._rpc.transport.bound_address import BoundAddress
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
+from orbit_net._rpc.transport.sockets.bound_address import BoundAddress
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpcio._common import CLOSE_WAIT, ENCODING_OF, INT_MAX, decode, options_of, warn_about_new_relic
 from orbit_net.grpcio._server_credentials import load

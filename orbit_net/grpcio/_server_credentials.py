@@ -12,10 +12,10 @@ from weakref import WeakSet
 import anyio
 from anyio.streams.tls import TLSAttribute
 
-from orbit_net._rpc.transport.credentials import Credentials, build_context
-from orbit_net._rpc.transport.memory_file import memory_file
-from orbit_net._rpc.transport.socket import peer_of
-from orbit_net._rpc.transport.tls import TlsConfig, TlsMaterial
+from orbit_net._rpc.transport.security.credentials import Credentials, build_context
+from orbit_net._rpc.transport.security.memory_file import memory_file
+from orbit_net._rpc.transport.security.tls import TlsConfig, TlsMaterial
+from orbit_net._rpc.transport.sockets.socket import peer_of
 from orbit_net.errors import ConnectError
 from orbit_net.grpcio._common import unsupported
 from orbit_net.grpcio._types import LocalConnectionType, ServerCertificateConfiguration, ServerCredentials

@@ -15,7 +15,7 @@ from opentelemetry.propagate import get_global_textmap
 
 from orbit_net._base.fork import fork_safe_lock
 from orbit_net._base.log.escape import shortened
-from orbit_net._rpc.transport.address import TcpAddress, parse_target
+from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
 from orbit_net.errors import ConfigurationError
 from orbit_net.status import Status
 from orbit_net.telemetry.traces import TracedCall, Traces, explicit, rpc_attributes, span_name

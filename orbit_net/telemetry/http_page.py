@@ -14,8 +14,8 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.server.acceptor import Acceptor
-from orbit_net._rpc.transport.loss import LOST
-from orbit_net._rpc.transport.socket import close_stream
+from orbit_net._rpc.transport.sockets.loss import LOST
+from orbit_net._rpc.transport.sockets.socket import close_stream
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import listen, parse_address, tls_for
 from orbit_net.server import ConnectionLimits, ServerSettings

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._rpc.transport.loss import LOST
-from orbit_net._rpc.transport.socket import close_stream
+from orbit_net._rpc.transport.sockets.loss import LOST
+from orbit_net._rpc.transport.sockets.socket import close_stream
 from orbit_net.errors import ConnectError
 from orbit_net.net import UnixAddress, connect
 

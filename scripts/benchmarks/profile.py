@@ -26,7 +26,7 @@ _LIBRARIES = ("anyio", "asyncio", "trio", "hpack", "hyperframe", "h2", "grpclib"
 
 def part_of(file: str) -> str:
     """Return the component that a file belongs to."""
-    if file.endswith("orbit_net/_rpc/transport/socket_stream.py"):
+    if file.endswith("orbit_net/_rpc/transport/sockets/socket_stream.py"):
         return "sockets, system calls included"
     if file.startswith(str(_TREE / "orbit_net")):
         return f"orbit_net.{Path(file).relative_to(_TREE / 'orbit_net').parts[0].removesuffix('.py')}"

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from orbit_net import grpcio as grpc
-from orbit_net._rpc.transport.socket import lookup
+from orbit_net._rpc.transport.sockets.socket import lookup
 from orbit_net.grpcio import aio
 from orbit_net.net import TcpAddress, Timers
 

@@ -11,7 +11,7 @@ from weakref import WeakSet
 
 import anyio
 
-from orbit_net._rpc.transport import connector
+from orbit_net._rpc.transport.sockets import connector
 
 __all__ = ["Firewall", "source"]
 

@@ -32,9 +32,9 @@ FEW = [
     "orbit_net._rpc.server.call_stats",
     "orbit_net._rpc.server.load",
     "orbit_net._rpc.transport.connection_stats",
-    "orbit_net._rpc.transport.credentials",
+    "orbit_net._rpc.transport.security.credentials",
     "orbit_net._rpc.transport.meter",
-    "orbit_net._rpc.transport.tls_stream",
+    "orbit_net._rpc.transport.security.tls_stream",
 ]
 
 CALL = """

@@ -23,7 +23,7 @@ from orbit_net._cluster.node.sections import (
     TelemetrySettings,
 )
 from orbit_net._cluster.node.sources import FILE_VARIABLE, read_settings
-from orbit_net._rpc.transport.address import TcpAddress
+from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net.client import TransportConfig
 from orbit_net.errors import ConfigurationError
 from orbit_net.messaging import ActorSettings

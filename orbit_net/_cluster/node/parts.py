@@ -13,7 +13,7 @@ from orbit_net._cluster.node.reach.state import ReachState
 from orbit_net._cluster.node.state import NodeStore
 from orbit_net._cluster.node.unhosted import UnhostedTypes
 from orbit_net._cluster.silence import PeerKind, noticing_silence
-from orbit_net._rpc.transport.address import TcpAddress
+from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net.client import ChannelSettings
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import ConfigurationError

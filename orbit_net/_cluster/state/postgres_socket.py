@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.state.postgres_settings import user_file
-from orbit_net._rpc.transport.socket import tune
+from orbit_net._rpc.transport.sockets.socket import tune
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

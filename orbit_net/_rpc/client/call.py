@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.interceptor import CallHooks
     from orbit_net._rpc.reading.reading import Reading
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net._rpc.transport.stream import Waiter
 
 Request = TypeVar("Request")

@@ -37,12 +37,12 @@ from orbit_net._rpc.codec.codec import content_type_of, default_codec
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
 from orbit_net._rpc.interceptor import CallHooks, check_interceptors
-from orbit_net._rpc.transport.address import split_scheme
-from orbit_net._rpc.transport.proxy import ENVIRONMENT
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.security.tls import TlsConfig, tls_for
+from orbit_net._rpc.transport.sockets.address import split_scheme
+from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.tunnel import proxy_for
 from orbit_net._rpc.transport.timers import Timers
-from orbit_net._rpc.transport.tls import TlsConfig, tls_for
-from orbit_net._rpc.transport.tunnel import proxy_for
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -69,8 +69,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.http2.metadata import MetadataLike
     from orbit_net._rpc.interceptor import Interceptor
-    from orbit_net._rpc.transport.address import Address
-    from orbit_net._rpc.transport.credentials import Credentials
+    from orbit_net._rpc.transport.security.credentials import Credentials
+    from orbit_net._rpc.transport.sockets.address import Address
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
@@ -127,7 +127,7 @@ def chosen_credentials(
     """
     if (tls is None and tls_for(target, None) is None) or (web is not None and web.uses_fetch):
         return None
-    from orbit_net._rpc.transport.credentials import Credentials, credentials_of  # noqa: PLC0415 - only for TLS
+    from orbit_net._rpc.transport.security.credentials import Credentials, credentials_of  # noqa: PLC0415 - only for TLS
 
     chosen: TlsConfig | SSLContext | Credentials | None = tls_for(target, tls)
     if chosen is None or isinstance(chosen, Credentials):

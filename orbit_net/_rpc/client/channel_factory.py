@@ -10,8 +10,8 @@ from orbit_net._rpc.client.channel import Channel
 from orbit_net._rpc.client.interceptors import OutgoingCall
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.interceptor import check_interceptors, compose
-from orbit_net._rpc.transport.credentials import Credentials, credentials_of
-from orbit_net._rpc.transport.tls import TlsConfig, tls_for
+from orbit_net._rpc.transport.security.credentials import Credentials, credentials_of
+from orbit_net._rpc.transport.security.tls import TlsConfig, tls_for
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

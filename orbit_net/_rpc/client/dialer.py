@@ -17,11 +17,11 @@ from orbit_net._base.validation import shown
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.client.resolver.registry import DnsResolver
 from orbit_net._rpc.transport.connection import Connection
-from orbit_net._rpc.transport.connector import connect_with
 from orbit_net._rpc.transport.freeze import FreezeGuard
-from orbit_net._rpc.transport.happy_eyeballs import interleave, race
-from orbit_net._rpc.transport.socket import has_own_lookup, lookup_keeping
-from orbit_net._rpc.transport.tunnel import tunnel_for
+from orbit_net._rpc.transport.sockets.connector import connect_with
+from orbit_net._rpc.transport.sockets.happy_eyeballs import interleave, race
+from orbit_net._rpc.transport.sockets.socket import has_own_lookup, lookup_keeping
+from orbit_net._rpc.transport.sockets.tunnel import tunnel_for
 from orbit_net.errors import ConnectError, NetworkError, OrbitError
 
 if TYPE_CHECKING:
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.client.stream import ClientConnection, Connector
     from orbit_net._rpc.client.web.endpoint import WebEndpoint
-    from orbit_net._rpc.transport.address import Address, TcpAddress
-    from orbit_net._rpc.transport.credentials import Credentials
+    from orbit_net._rpc.transport.security.credentials import Credentials
+    from orbit_net._rpc.transport.sockets.address import Address, TcpAddress
 
 _log: Final = logging.getLogger("orbit_net.client")
 

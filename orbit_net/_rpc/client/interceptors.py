@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.interceptor import EndHook, Interceptor, MessageHook
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net._rpc.transport.timers import Timers
 
     Chain = Callable[["OutgoingCall"], Awaitable[None]]

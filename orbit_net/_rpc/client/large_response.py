@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.http2.compression import Inflater
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net._rpc.transport.stream import StreamMeter
 
 

@@ -96,7 +96,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.stream import AttemptStream, ClientConnection, TransportStream
     from orbit_net._rpc.client.transport import PoolTransport, StreamSource
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net._rpc.transport.timers import Timer, Timers
     from orbit_net.errors import OrbitError
 

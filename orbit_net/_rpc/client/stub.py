@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
     from orbit_net._rpc.http2.metadata import Metadata, MetadataLike, RawMetadata
     from orbit_net._rpc.interceptor import Interceptor
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net.status import Status
 
 Request = TypeVar("Request")

@@ -16,9 +16,9 @@ from orbit_net._base.fork import close_in_child
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.server.admission import Admission
-from orbit_net._rpc.transport.socket import peer_of, prepare, prepare_socket
-from orbit_net._rpc.transport.socket_stream import SocketStream
-from orbit_net._rpc.transport.unix_listener import UnixListener
+from orbit_net._rpc.transport.sockets.socket import peer_of, prepare, prepare_socket
+from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
+from orbit_net._rpc.transport.sockets.unix_listener import UnixListener
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.server.settings import ServerSettings
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
 
     Serve = Callable[[ByteStream], Awaitable[None]]
 

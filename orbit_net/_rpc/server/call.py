@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.stream import CallStream, Corkable
     from orbit_net._rpc.server.threads import HandlerThread
     from orbit_net._rpc.server.web.http_context import HttpContext
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net._rpc.transport.timers import Timer
 
     Router = Callable[["ServerStream[Any, Any]"], Handler | Awaitable[Handler | None] | None]

@@ -15,7 +15,7 @@ import anyio
 from orbit_net._base.aio.backend import is_default_interrupt_handler, is_main_task
 from orbit_net._base.fork import call_in_child, close_in_child, reset_signal_in_child
 from orbit_net._base.validation import duration, invalid_argument
-from orbit_net._rpc.transport.socket_stream import read_waiter
+from orbit_net._rpc.transport.sockets.socket_stream import read_waiter
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

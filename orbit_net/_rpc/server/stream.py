@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net._rpc.transport.stream import CallStart, Failure, StreamMeter
 
 

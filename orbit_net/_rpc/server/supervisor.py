@@ -20,8 +20,8 @@ from orbit_net._base.validation import duration, instance, whole
 from orbit_net._rpc.server.signals import SignalWatch, check_thread
 from orbit_net._rpc.server.worker import WorkerProcess, WorkerThread
 from orbit_net._rpc.server.worker_program import WorkerPlan
-from orbit_net._rpc.transport.address import parse_address
-from orbit_net._rpc.transport.shared_address import ProcessSockets, SharedAddress
+from orbit_net._rpc.transport.sockets.address import parse_address
+from orbit_net._rpc.transport.sockets.shared_address import ProcessSockets, SharedAddress
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from orbit_net._rpc.server.worker_program import (
     run_worker,
     run_worker_thread,
 )
-from orbit_net._rpc.transport.shared_address import ProcessSockets
+from orbit_net._rpc.transport.sockets.shared_address import ProcessSockets
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import Signal

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from socket import socket
 
     from orbit_net._rpc.server.server import Server
-    from orbit_net._rpc.transport.shared_address import ProcessSockets
+    from orbit_net._rpc.transport.sockets.shared_address import ProcessSockets
 
 _log: Final = logging.getLogger("orbit_net.server")
 

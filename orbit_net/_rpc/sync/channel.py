@@ -12,7 +12,7 @@ from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._rpc.client.channel import Channel as AsyncChannel
 from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
 from orbit_net._rpc.sync.loop_thread import current_loop
-from orbit_net._rpc.transport.proxy import ENVIRONMENT
+from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.sync.loop_thread import LoopThread
-    from orbit_net._rpc.transport.credentials import Credentials
-    from orbit_net._rpc.transport.tls import TlsConfig
+    from orbit_net._rpc.transport.security.credentials import Credentials
+    from orbit_net._rpc.transport.security.tls import TlsConfig
 
 Result = TypeVar("Result")
 

@@ -22,7 +22,7 @@ from orbit_net._base.aio.backend import asyncio_module, running_loop
 from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.operation import Operation, claim_for_asyncio
 from orbit_net._rpc.sync.threads import Threads
-from orbit_net._rpc.transport.socket_stream import read_waiter
+from orbit_net._rpc.transport.sockets.socket_stream import read_waiter
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

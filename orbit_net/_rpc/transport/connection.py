@@ -49,9 +49,9 @@ from orbit_net._rpc.http2.progress import PROGRESS_BYTES, PROGRESS_INTERVAL, con
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
 from orbit_net._rpc.transport.delivery import Delivery
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
-from orbit_net._rpc.transport.loss import LOST, describe_loss
-from orbit_net._rpc.transport.redaction import quiet_hpack
-from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
+from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
+from orbit_net._rpc.transport.sockets.redaction import quiet_hpack
+from orbit_net._rpc.transport.sockets.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure, LateAnswers, Stream, reset_failure
 from orbit_net._rpc.transport.writer import Writer
 from orbit_net.errors import ConnectionLost, InternalError, OrbitError

@@ -9,7 +9,7 @@ from orbit_net._base.observe.connections import ConnectionDrained, ConnectionLos
 if TYPE_CHECKING:
     from orbit_net._base.observe.calls import Side
     from orbit_net._base.observe.topics import Audience
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net.errors import OrbitError
 
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._rpc.transport.socket import tune
+from orbit_net._rpc.transport.sockets.socket import tune
 
 if TYPE_CHECKING:
     from anyio.abc import ByteStream

@@ -160,7 +160,7 @@ def _credentials(target: str, options: ConnectionOptions) -> "TlsConfig | Creden
     )
     if not options.insecure:
         return config
-    from orbit_net._rpc.transport.credentials import Credentials  # noqa: PLC0415 - slow import
+    from orbit_net._rpc.transport.security.credentials import Credentials  # noqa: PLC0415 - slow import
 
     class UncheckedCredentials(Credentials):
         """Accepts any server certificate. Only the command line offers this; the library has no such switch."""

@@ -6,7 +6,7 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net._rpc.transport.certificate import Certificate
+from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.net import Peer, TlsConfig

@@ -95,9 +95,9 @@ async def world(virtual_time, monkeypatch):
         made = World(MemoryNetwork(tasks))
         made.network.serve("api:1", server.serve_stream)
         monkeypatch.setenv("no_grpc_proxy", "*")
-        monkeypatch.setattr("orbit_net._rpc.transport.socket._address_info", made.address_info)
-        monkeypatch.setattr("orbit_net._rpc.transport.connector._open", made.open)
-        monkeypatch.setattr("orbit_net._rpc.transport.connector.SocketStream", lambda stream: stream)
+        monkeypatch.setattr("orbit_net._rpc.transport.sockets.socket._address_info", made.address_info)
+        monkeypatch.setattr("orbit_net._rpc.transport.sockets.connector._open", made.open)
+        monkeypatch.setattr("orbit_net._rpc.transport.sockets.connector.SocketStream", lambda stream: stream)
         yield made
         await made.network.close()
 

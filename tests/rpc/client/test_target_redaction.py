@@ -7,7 +7,7 @@ import pytest
 
 from orbit_net._rpc.client.resolver.registry import FixedResolver
 from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.client import Channel, ConnectionPool, register_resolver, unregister_resolver
 from orbit_net.errors import ConfigurationError, NetworkError, RpcError
 from orbit_net.net import TcpAddress, TlsConfig, parse_address

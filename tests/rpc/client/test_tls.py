@@ -11,7 +11,7 @@ from anyio.streams.tls import TLSListener, TLSStream
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.http2 import PeerTimeoutSettings
-from orbit_net._rpc.transport.credentials import build_context
+from orbit_net._rpc.transport.security.credentials import build_context
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, TlsConfig
 from orbit_net.errors import ConfigurationError, ConnectError, RpcError
 from orbit_net.net import Credentials, TlsStream
@@ -193,7 +193,7 @@ def limit_versions(monkeypatch, newest):
             context.maximum_version = newest
         return context
 
-    monkeypatch.setattr("orbit_net._rpc.transport.credentials.build_context", limited)
+    monkeypatch.setattr("orbit_net._rpc.transport.security.credentials.build_context", limited)
 
 
 @pytest.mark.usefixtures("version")

@@ -14,7 +14,7 @@ import anyio
 import pytest
 
 from orbit_net._rpc.server.supervisor import Restarts
-from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
+from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.net import SharedAddress

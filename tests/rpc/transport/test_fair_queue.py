@@ -18,7 +18,7 @@ from orbit_net._rpc.http2 import H2Connection
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.server.runner import HandlerRunner
 from orbit_net._rpc.transport.fair_queue import LARGE, FairQueue, current_fair_queue
-from orbit_net._rpc.transport.tls_stream import TlsStream
+from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net.client import Channel
 from orbit_net.codec import Codec
 from orbit_net.health import GrpcHealthService, HealthRegistry

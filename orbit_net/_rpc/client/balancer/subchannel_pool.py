@@ -10,7 +10,7 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
-from orbit_net._rpc.transport.credentials import Credentials, credentials_of
+from orbit_net._rpc.transport.security.credentials import Credentials, credentials_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._rpc.transport.tls import TlsConfig
+    from orbit_net._rpc.transport.security.tls import TlsConfig
 
 
 _CLOSE_GRACE = 2.0

@@ -16,7 +16,7 @@ from orbit_net._rpc.client.stream_shortage import StreamShortage
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.client.transport import WrappedCall
 from orbit_net._rpc.transport.freeze import is_catching_up
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.errors import NetworkError
 
 if TYPE_CHECKING:

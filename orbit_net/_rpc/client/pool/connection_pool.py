@@ -25,7 +25,7 @@ from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint, PoolContext
 from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
 from orbit_net._rpc.client.pool.stats import PoolStats
 from orbit_net._rpc.client.resolver.registry import resolver_for
-from orbit_net._rpc.transport.proxy import ENVIRONMENT
+from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.transport.connection import Connection
-    from orbit_net._rpc.transport.tls import TlsConfig
+    from orbit_net._rpc.transport.security.tls import TlsConfig
 
 
 CLEANUP_INTERVAL: Final = 300.0

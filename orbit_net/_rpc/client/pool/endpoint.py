@@ -20,7 +20,7 @@ from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
 from orbit_net._rpc.client.pool.traffic import EndpointTraffic
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.deadline import inherited_deadline
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,7 +9,7 @@ from orbit_net._rpc.client.betterproto_compat import CallMaker
 from orbit_net._rpc.client.pool.breaker import BreakerState
 from orbit_net._rpc.client.pool.traffic import ByteCount
 from orbit_net._rpc.http2.non_grpc_body import http_fault
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.status import Status
 

@@ -6,9 +6,15 @@ import re
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net._rpc.client.resolver.resolution import Resolution, ResolvedEndpoint
-from orbit_net._rpc.transport.address import TcpAddress, parse_target, refuse_user, split_dns_server, split_scheme
-from orbit_net._rpc.transport.happy_eyeballs import interleave
-from orbit_net._rpc.transport.socket import lookup
+from orbit_net._rpc.transport.sockets.address import (
+    TcpAddress,
+    parse_target,
+    refuse_user,
+    split_dns_server,
+    split_scheme,
+)
+from orbit_net._rpc.transport.sockets.happy_eyeballs import interleave
+from orbit_net._rpc.transport.sockets.socket import lookup
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -72,7 +78,7 @@ class DnsServerResolver(DnsResolver):
         self._server = server
 
     async def _lookup(self) -> list[TcpAddress]:
-        from orbit_net._rpc.transport.dns import lookup_at  # noqa: PLC0415 - few targets name a server
+        from orbit_net._rpc.transport.sockets.dns import lookup_at  # noqa: PLC0415 - few targets name a server
 
         return await lookup_at(self._server, self.address)
 

@@ -11,7 +11,7 @@ from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.config.service_config import ServiceConfig
-    from orbit_net._rpc.transport.address import Address
+    from orbit_net._rpc.transport.sockets.address import Address
 
 
 @set_module("orbit_net.client")

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.web.stream import ClientExchange, WebClientStream
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net.errors import OrbitError
 
 _log: Final = logging.getLogger("orbit_net.net")

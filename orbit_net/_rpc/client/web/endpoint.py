@@ -22,13 +22,13 @@ from orbit_net._rpc.client.web.http2 import Http2Client
 from orbit_net._rpc.client.web.protocols import ConnectGetClient, ConnectStreamClient, ConnectUnaryClient, GrpcWebClient
 from orbit_net._rpc.client.web.settings import WebProtocol
 from orbit_net._rpc.client.web.stream import WebTemplate
-from orbit_net._rpc.transport.address import TcpAddress, parse_target, refuse_user, split_scheme
-from orbit_net._rpc.transport.connector import connect
-from orbit_net._rpc.transport.proxy import ENVIRONMENT, PLAINTEXT_PROXIES, choose_proxy
-from orbit_net._rpc.transport.redaction import without_credentials
-from orbit_net._rpc.transport.socket import Peer
-from orbit_net._rpc.transport.tls import TlsConfig, tls_for
-from orbit_net._rpc.transport.tunnel import connect_through
+from orbit_net._rpc.transport.security.tls import TlsConfig, tls_for
+from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target, refuse_user, split_scheme
+from orbit_net._rpc.transport.sockets.connector import connect
+from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT, PLAINTEXT_PROXIES, choose_proxy
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.socket import Peer
+from orbit_net._rpc.transport.sockets.tunnel import connect_through
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.web.connection import WebConnection
     from orbit_net._rpc.client.web.protocols import Adapter
     from orbit_net._rpc.transport.connection import Connection
-    from orbit_net._rpc.transport.credentials import Credentials
-    from orbit_net._rpc.transport.proxy import Proxy
+    from orbit_net._rpc.transport.security.credentials import Credentials
+    from orbit_net._rpc.transport.sockets.proxy import Proxy
 
 _URL: Final = re.compile(r"(?is)(https?://[^/?#]*)([^?#]*)(.*)")
 _NO_SCHEME: Final = re.compile(r"(localhost|[\w-]+\.[\w.-]+|\[[\w:.]+\])(:\d+)?/")

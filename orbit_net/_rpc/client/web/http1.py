@@ -28,10 +28,10 @@ from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.preface import is_tls
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._rpc.transport.freeze import Suspensions
-from orbit_net._rpc.transport.loss import LOST, describe_loss
-from orbit_net._rpc.transport.socket import close_stream, peer_of
+from orbit_net._rpc.transport.security.tls_stream import TlsStream
+from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
+from orbit_net._rpc.transport.sockets.socket import close_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
-from orbit_net._rpc.transport.tls_stream import TlsStream
 from orbit_net._rpc.web_format import HIGH_WATER, QUICK_CHUNKS, field_lines
 from orbit_net.errors import ConnectError, NetworkError
 from orbit_net.status import Status

@@ -21,7 +21,7 @@ from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.server.web.exchange import BufferedExchange, Request
 from orbit_net._rpc.server.web.settings import web_settings
-from orbit_net._rpc.transport.socket import Peer
+from orbit_net._rpc.transport.sockets.socket import Peer
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.status import Status
 

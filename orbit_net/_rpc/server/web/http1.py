@@ -29,8 +29,8 @@ from orbit_net._rpc.server.web.exchange import BufferedExchange, Request, is_hos
 from orbit_net._rpc.server.web.heads import FIELD_OVERHEAD, PlainHeads
 from orbit_net._rpc.transport.delivery import Delivery
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
-from orbit_net._rpc.transport.loss import LOST, describe_loss
-from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
+from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
+from orbit_net._rpc.transport.sockets.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net._rpc.web_format import HIGH_WATER, QUICK_CHUNKS
 from orbit_net.errors import LocalProtocolError

@@ -12,8 +12,8 @@ from anyio.streams.tls import TLSAttribute
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.subchannel import queue_of
 from orbit_net._rpc.http2 import Counters
-from orbit_net._rpc.transport.address import TcpAddress, UnixAddress, parse_address
 from orbit_net._rpc.transport.connection import Connection
+from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress, parse_address
 from orbit_net.errors import ConfigurationError
 from orbit_net.proto.grpc.channelz import v1
 

@@ -14,7 +14,7 @@ from orbit_net._rpc.client.balancer.policies.builtin import Cycle, EdfScheduler,
 from orbit_net._rpc.client.balancer.policies.policy import aggregate
 from orbit_net._rpc.client.balancer.policies.ring_hash import Ring, aggregate_ring, xxh64
 from orbit_net._rpc.client.balancer.reported_weight import ReportedWeight
-from orbit_net._rpc.transport.happy_eyeballs import HappyEyeballs, interleave, race
+from orbit_net._rpc.transport.sockets.happy_eyeballs import HappyEyeballs, interleave, race
 from orbit_net.client import Connectivity, ResolvedEndpoint
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import TcpAddress, UnixAddress

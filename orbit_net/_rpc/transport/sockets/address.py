@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
 
 _FORMS = "host:port, dns:///host:port, ipv4:a.b.c.d:port, ipv6:[a::b]:port, unix:/path, unix-abstract:name, http(s)://host:port"

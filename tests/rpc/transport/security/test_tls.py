@@ -11,8 +11,8 @@ from unittest.mock import ANY
 import anyio
 import pytest
 
-from orbit_net._rpc.transport.credentials import signature
-from orbit_net._rpc.transport.memory_file import memory_file
+from orbit_net._rpc.transport.security.credentials import signature
+from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net.client import Channel, ConnectionPool, TlsMaterial
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.net import Credentials, TlsConfig, tls_for
@@ -158,7 +158,8 @@ async def test_certificate_watch_skips_half_written_files_and_logs_once(site, tm
     caplog.set_level(logging.INFO, "orbit_net.net")
     polls = []
     monkeypatch.setattr(
-        "orbit_net._rpc.transport.credentials.signature", lambda config: (polls.append(config), signature(config))[1]
+        "orbit_net._rpc.transport.security.credentials.signature",
+        lambda config: (polls.append(config), signature(config))[1],
     )
     files = site.server.write(tmp_path)
     credentials = Credentials(TlsConfig(**files, poll_interval=0.01), server=True)

@@ -10,8 +10,8 @@ import anyio
 import pytest
 
 from orbit_net._rpc.http2 import HeaderTemplate
-from orbit_net._rpc.transport.loss import describe_loss
-from orbit_net._rpc.transport.tls_stream import TlsStream
+from orbit_net._rpc.transport.security.tls_stream import TlsStream
+from orbit_net._rpc.transport.sockets.loss import describe_loss
 from orbit_net.errors import ConnectError, ConnectionLost
 from orbit_net.net import Connection, SocketStream
 from support.memory import memory_pair

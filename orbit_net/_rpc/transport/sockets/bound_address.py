@@ -7,9 +7,9 @@ import socket
 from typing import TYPE_CHECKING, Final, Self
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.transport.address import TcpAddress, UnixAddress, parse_address
-from orbit_net._rpc.transport.socket import adopt, check_reuse_port, need_sockets
-from orbit_net._rpc.transport.unix_listener import SocketFile, UnixListener, bind_unix
+from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress, parse_address
+from orbit_net._rpc.transport.sockets.socket import adopt, check_reuse_port, need_sockets
+from orbit_net._rpc.transport.sockets.unix_listener import SocketFile, UnixListener, bind_unix
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -19,9 +19,9 @@ from anyio.streams.tls import TLSAttribute
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.preface import describe_plain_client, describe_plain_server, is_tls
 from orbit_net._rpc.transport.fair_queue import SETUP, SMALL, current_fair_queue
-from orbit_net._rpc.transport.loss import LOST, describe_loss
-from orbit_net._rpc.transport.socket import peer_of
-from orbit_net._rpc.transport.socket_stream import SocketStream
+from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
+from orbit_net._rpc.transport.sockets.socket import peer_of
+from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, TypeVar
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._rpc.transport.address import TcpAddress
+from orbit_net._rpc.transport.sockets.address import TcpAddress
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from orbit_net._rpc.transport.address import Address
+    from orbit_net._rpc.transport.sockets.address import Address
 
 
 Won = TypeVar("Won")

@@ -13,9 +13,9 @@ from typing import Final
 import anyio
 from anyio.streams.buffered import BufferedByteReceiveStream
 
-from orbit_net._rpc.transport.address import TcpAddress
-from orbit_net._rpc.transport.connector import connect
-from orbit_net._rpc.transport.loss import LOST, describe_loss
+from orbit_net._rpc.transport.sockets.address import TcpAddress
+from orbit_net._rpc.transport.sockets.connector import connect
+from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
 from orbit_net.errors import ConnectError
 
 _A: Final = 1

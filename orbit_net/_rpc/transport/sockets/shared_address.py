@@ -12,15 +12,15 @@ from anyio.abc import SocketAttribute
 
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.public import set_module
-from orbit_net._rpc.transport.address import TcpAddress
-from orbit_net._rpc.transport.socket import listen
+from orbit_net._rpc.transport.sockets.address import TcpAddress
+from orbit_net._rpc.transport.sockets.socket import listen
 
 if TYPE_CHECKING:
     from socket import socket
 
     from anyio.abc import Listener, SocketStream
 
-    from orbit_net._rpc.transport.address import Address
+    from orbit_net._rpc.transport.sockets.address import Address
 
 
 _SPREADS: Final = sys.platform == "linux"

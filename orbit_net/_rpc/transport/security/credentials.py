@@ -23,10 +23,10 @@ from orbit_net._base.permissions import warn_of_readers
 from orbit_net._base.public import set_module
 from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import instance
-from orbit_net._rpc.transport.memory_file import memory_file
-from orbit_net._rpc.transport.roots import Roots, openssl_paths, shared_contexts, version_of
-from orbit_net._rpc.transport.tls import TlsConfig, TlsMaterial, file_of, host_of
-from orbit_net._rpc.transport.tls_stream import TlsStream
+from orbit_net._rpc.transport.security.memory_file import memory_file
+from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared_contexts, version_of
+from orbit_net._rpc.transport.security.tls import TlsConfig, TlsMaterial, file_of, host_of
+from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._rpc.transport.tls import File, Pem
+    from orbit_net._rpc.transport.security.tls import File, Pem
 
 _log: Final = logging.getLogger("orbit_net.net")
 

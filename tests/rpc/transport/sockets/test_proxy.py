@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._rpc.transport.address import TcpAddress
-from orbit_net._rpc.transport.proxy import Proxy, bypasses, choose_proxy, parse_proxy
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.address import TcpAddress
+from orbit_net._rpc.transport.sockets.proxy import Proxy, bypasses, choose_proxy, parse_proxy
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import ENVIRONMENT, parse_target
 

@@ -17,11 +17,11 @@ from orbit_net._base.aio.backend import has_custom_resolver, running_loop
 from orbit_net._base.aio.threads import has_own_executor, run_apart, run_lookup
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
-from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
-from orbit_net._rpc.transport.certificate import Certificate
-from orbit_net._rpc.transport.loss import LOST
-from orbit_net._rpc.transport.socket_stream import anyio_address
-from orbit_net._rpc.transport.unix_listener import listen_unix
+from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
+from orbit_net._rpc.transport.sockets.certificate import Certificate
+from orbit_net._rpc.transport.sockets.loss import LOST
+from orbit_net._rpc.transport.sockets.socket_stream import anyio_address
+from orbit_net._rpc.transport.sockets.unix_listener import listen_unix
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream, Listener, SocketStream
 
-    from orbit_net._rpc.transport.address import Address
+    from orbit_net._rpc.transport.sockets.address import Address
 
 
 _log: Final = logging.getLogger("orbit_net.net")

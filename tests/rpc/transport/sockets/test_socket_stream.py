@@ -10,7 +10,7 @@ import anyio.lowlevel
 import pytest
 from anyio.abc import SocketAttribute
 
-from orbit_net._rpc.transport import connector
+from orbit_net._rpc.transport.sockets import connector
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import ConnectError
 from orbit_net.net import SocketStream, TcpAddress, UnixAddress, connect

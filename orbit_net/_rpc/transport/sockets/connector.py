@@ -14,16 +14,16 @@ from orbit_net._base.aio.backend import running_loop
 from orbit_net._base.aio.overlapped import running_proactor
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.system import WINDOWS
-from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
-from orbit_net._rpc.transport.happy_eyeballs import interleave, race
-from orbit_net._rpc.transport.socket import lookup, need_sockets, prepare_socket
-from orbit_net._rpc.transport.socket_stream import SocketStream
+from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
+from orbit_net._rpc.transport.sockets.happy_eyeballs import interleave, race
+from orbit_net._rpc.transport.sockets.socket import lookup, need_sockets, prepare_socket
+from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit_net._rpc.transport.address import Address
+    from orbit_net._rpc.transport.sockets.address import Address
 
     Lookup = Callable[[TcpAddress], Awaitable[list[TcpAddress]]]
 

@@ -6,9 +6,9 @@ import re
 import anyio
 import pytest
 
-from orbit_net._rpc.transport.address import TcpAddress
-from orbit_net._rpc.transport.proxy import parse_proxy
-from orbit_net._rpc.transport.tunnel import connect_through
+from orbit_net._rpc.transport.sockets.address import TcpAddress
+from orbit_net._rpc.transport.sockets.proxy import parse_proxy
+from orbit_net._rpc.transport.sockets.tunnel import connect_through
 from orbit_net.errors import ConnectError
 from support.checkpoints import at_every_checkpoint
 from support.connect_proxy import OPENED, TunnelProxy, proxy
@@ -175,7 +175,7 @@ async def test_tunnel_times_out_if_connecting_to_the_proxy_hangs(monkeypatch):
         await anyio.sleep_forever()
 
     async with proxy() as given:
-        monkeypatch.setattr("orbit_net._rpc.transport.tunnel.connect", connect)
+        monkeypatch.setattr("orbit_net._rpc.transport.sockets.tunnel.connect", connect)
         with pytest.raises(ConnectError, match=rf"proxy {given.url}.*within 0\.05 s"):
             await tunnel(given, timeout=0.05)
 

@@ -10,8 +10,8 @@ from typing import Any, ClassVar, Final, Literal, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import OptionalSeconds, optional_seconds, settle
-from orbit_net._rpc.transport.address import split_scheme
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.address import split_scheme
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
 
 File = str | os.PathLike[str]

@@ -10,15 +10,15 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import ByteStream
 
-from orbit_net._rpc.transport.connector import connect
-from orbit_net._rpc.transport.proxy import choose_proxy
+from orbit_net._rpc.transport.sockets.connector import connect
+from orbit_net._rpc.transport.sockets.proxy import choose_proxy
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from orbit_net._rpc.transport.address import TcpAddress
-    from orbit_net._rpc.transport.proxy import Proxy
+    from orbit_net._rpc.transport.sockets.address import TcpAddress
+    from orbit_net._rpc.transport.sockets.proxy import Proxy
 
 
 _LONGEST: Final = 16_384

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from orbit_net._rpc.transport.redaction import quiet_hpack
+from orbit_net._rpc.transport.sockets.redaction import quiet_hpack
 
 
 @pytest.mark.parametrize(("before", "after"), [(logging.NOTSET, logging.INFO), (logging.DEBUG, logging.DEBUG)])

@@ -8,7 +8,7 @@ import anyio
 import pytest
 from anyio.abc import SocketAttribute
 
-from orbit_net._rpc.transport.dns import lookup_at
+from orbit_net._rpc.transport.sockets.dns import lookup_at
 from orbit_net.client import Channel, RoundRobin
 from orbit_net.errors import ConfigurationError, ConnectError
 from orbit_net.net import TcpAddress
@@ -86,7 +86,7 @@ async def test_dns_failure_names_host_server_and_cause(respond, reason):
 
 
 async def test_lookup_at_a_silent_dns_server_times_out(monkeypatch):
-    monkeypatch.setattr("orbit_net._rpc.transport.dns._TIMEOUT", 0.01)
+    monkeypatch.setattr("orbit_net._rpc.transport.sockets.dns._TIMEOUT", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(ConnectError, match="timed out"):
         await lookup_at(TcpAddress(*silent.getsockname()), SHOP)
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from orbit_net._rpc.transport.address import TcpAddress, parse_target
-from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

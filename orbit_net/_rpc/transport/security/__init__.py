@@ -1,0 +1,1 @@
+"""TLS: its settings, credentials and trust anchors, and the encrypted byte stream."""
