@@ -44,18 +44,18 @@ import betterproto2
 from betterproto2 import Casing, OutputFormat
 
 from orbit_net._rpc.codec import times
+from orbit_net._rpc.codec.classes.deferred import defer_dataclass
+from orbit_net._rpc.codec.classes.oneofs import enforce_oneofs
 from orbit_net._rpc.codec.codec import MessageCodec
-from orbit_net._rpc.codec.compilation import variant_of
-from orbit_net._rpc.codec.deferred import defer_dataclass
-from orbit_net._rpc.codec.equality import listed, make_equal
 from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.fields import FIXED, OPTIONS, FieldOptions, fields_of, is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.functions import parse, serialize
-from orbit_net._rpc.codec.json_reader import from_dict, from_json
-from orbit_net._rpc.codec.json_values import write_duration, write_timestamp
-from orbit_net._rpc.codec.json_writer import to_dict
-from orbit_net._rpc.codec.oneofs import enforce_oneofs
+from orbit_net._rpc.codec.generators.compilation import variant_of
+from orbit_net._rpc.codec.generators.equality import listed, make_equal
+from orbit_net._rpc.codec.json.reader import from_dict, from_json
+from orbit_net._rpc.codec.json.values import write_duration, write_timestamp
+from orbit_net._rpc.codec.json.writer import to_dict
 from orbit_net._rpc.codec.pool import FILES, ORBIT_IMPORTERS, URL_PREFIX, find_type, register
 from orbit_net._rpc.codec.runtime import ZERO
 from orbit_net.errors import EncodeError

@@ -3,7 +3,7 @@
 These functions need the package ``protobuf``, compiled or pure. They take generated and google.protobuf messages alike.
 """
 
-from orbit_net._rpc.codec.bridge import descriptor_of, from_google, options_of, to_google
-from orbit_net._rpc.codec.field_masks import apply_mask
+from orbit_net._rpc.codec.google.bridge import descriptor_of, from_google, options_of, to_google
+from orbit_net._rpc.codec.google.field_masks import apply_mask
 
 __all__ = ["apply_mask", "descriptor_of", "from_google", "options_of", "to_google"]

@@ -72,7 +72,7 @@ def _check_pb2(runner: Runner, release: str, folder: str) -> bool:
     path = os.pathsep.join(filter(None, [folder, str(_HERE.parent), os.environ.get("PYTHONPATH")]))
     pure = {"PYTHONPATH": path, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
     # These also fail if the self-check has switched our codec off.
-    command = [sys.executable, "-m", "pytest", "-q", "tests/rpc/codec/test_pb2.py"]
+    command = [sys.executable, "-m", "pytest", "-q", "tests/rpc/codec/pb2/test_pb2.py"]
     if subprocess.run(command, check=False, timeout=_SECONDS, cwd=_ROOT, env=os.environ | pure).returncode:
         return False
     results = []

@@ -10,7 +10,7 @@ FRAMES = {
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
     "_base/deprecation.py": "points a warning at the user's line; Python 3.11 has no skip_file_prefixes",
     "_cluster/actors/durable/copies.py": "finds the original of dataclasses.replace",
-    "_rpc/codec/replace.py": "finds the member of a oneof that dataclasses.replace was given",
+    "_rpc/codec/classes/replace.py": "finds the member of a oneof that dataclasses.replace was given",
     "_rpc/sync/threads.py": "detects a finalizer that runs in a starting thread",
 }
 
@@ -38,10 +38,10 @@ OWN_CLASSES = {
     "_base/public.py",
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/definition.py",
-    "_rpc/codec/compilation.py",
-    "_rpc/codec/deferred.py",
+    "_rpc/codec/generators/compilation.py",
+    "_rpc/codec/classes/deferred.py",
     "_rpc/codec/fields.py",
-    "_rpc/codec/oneofs.py",
+    "_rpc/codec/classes/oneofs.py",
     "_rpc/server/settings.py",
     "message.py",
 }
@@ -51,14 +51,14 @@ OPTIONAL = {
     "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
     "_base/aio/overlapped.py": {"_proactor", "_register", "_register_with_iocp"},
     "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
-    "_rpc/codec/pb2_functions.py": {
+    "_rpc/codec/pb2/functions.py": {
         "_InternalParse",
         "_Listener",
         "_OneofListener",
         "_is_map_entry",
         "_recursion_limit",
     },
-    "_rpc/codec/pb2_source.py": {"_concrete_class", "_is_map_entry"},
+    "_rpc/codec/pb2/source.py": {"_concrete_class", "_is_map_entry"},
     "_rpc/sync/loops.py": {"_asyncio", "_backends"},
     "_rpc/sync/threads.py": {"_limbo"},
     "_tools/cli/plain.py": {"_actions"},

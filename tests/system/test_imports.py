@@ -18,7 +18,12 @@ FEW = [
     *("grpclib.client", "grpclib.server", "orbit_net.grpclib", "orbit_net.proto", "orbit_net.telemetry"),
     *("orbit_net._base.moved", "orbit_net._cluster", "orbit_net._tools"),
     *("orbit_net._base.observe.calls", "orbit_net._base.observe.connections", "orbit_net._base.observe.observation"),
-    *("orbit_net._rpc.codec.compilation", "orbit_net._rpc.details", "orbit_net._rpc.services", "orbit_net._rpc.sync"),
+    *(
+        "orbit_net._rpc.codec.generators.compilation",
+        "orbit_net._rpc.details",
+        "orbit_net._rpc.services",
+        "orbit_net._rpc.sync",
+    ),
     "orbit_net._rpc.client.balancer.balancer",
     "orbit_net._rpc.client.balancer.config",
     "orbit_net._rpc.client.call_stats",

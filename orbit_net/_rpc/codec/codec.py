@@ -95,7 +95,7 @@ def run_deserializer(function: Callable[[bytes], Any], data: bytes) -> Any:
 def _dispatcher() -> Callable[..., Any]:
     if import_module("google.protobuf.internal.api_implementation").Type() != "python":
         return call
-    from orbit_net._rpc.codec.pb2_dispatch import dispatch  # noqa: PLC0415 - only for pure-Python protobuf
+    from orbit_net._rpc.codec.pb2.dispatch import dispatch  # noqa: PLC0415 - only for pure-Python protobuf
 
     return dispatch
 

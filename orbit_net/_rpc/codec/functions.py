@@ -7,10 +7,10 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.betterproto_messages import own_bytes
-from orbit_net._rpc.codec.compilation import counting_decoder_of, decoder_of, encoder_of
 from orbit_net._rpc.codec.explain import explain_bytes, explain_message
 from orbit_net._rpc.codec.failures import ElementLimitError, ParseError, SerializeError
 from orbit_net._rpc.codec.fields import fields_of, is_compilable
+from orbit_net._rpc.codec.generators.compilation import counting_decoder_of, decoder_of, encoder_of
 from orbit_net._rpc.codec.meter import SMALL, current_meter, metered_budget
 from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, Blocks, TooMany, budget, finish
 from orbit_net.errors import DecodeError, EncodeError

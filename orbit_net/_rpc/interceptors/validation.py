@@ -43,7 +43,7 @@ class Validation:
 
     def __init__(self, *, exempt: Collection[str] = ()) -> None:
         from orbit_net import details  # noqa: PLC0415 - only servers that validate load these
-        from orbit_net._rpc.codec import bridge  # noqa: PLC0415
+        from orbit_net._rpc.codec.google import bridge  # noqa: PLC0415
 
         self._exempt = frozenset(exempt)
         if isinstance(exempt, str) or not all(str(path).startswith("/") for path in self._exempt):

@@ -19,7 +19,7 @@ from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
 from orbit_net._rpc.codec.codec import decode_failure
-from orbit_net._rpc.codec.expansion import widest
+from orbit_net._rpc.codec.generators.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL, reports_work
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.compression import Inflater, decompress_if_small

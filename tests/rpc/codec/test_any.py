@@ -7,7 +7,7 @@ from google.protobuf import any_pb2, api_pb2, empty_pb2, field_mask_pb2, json_fo
 from google.protobuf.descriptor_pb2 import FileOptions
 from grpclib.const import Cardinality, Handler
 
-from orbit_net._rpc.codec.json_codec import WebJsonCodec, has_json
+from orbit_net._rpc.codec.json.codec import WebJsonCodec, has_json
 from orbit_net.codec import Codec
 from orbit_net.compiler import load_protos
 from orbit_net.details import ErrorInfo

@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.process_memory import ProcessMemory
-from orbit_net._rpc.codec.expansion import widest
+from orbit_net._rpc.codec.generators.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.server.memory.claim import Claim
 from orbit_net._rpc.server.memory.survey import Survey, connection_of, is_starved

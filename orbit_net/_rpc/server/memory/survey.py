@@ -7,7 +7,7 @@ from collections import Counter
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from orbit_net._rpc.codec.expansion import expansion_of
+from orbit_net._rpc.codec.generators.expansion import expansion_of
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.transport.stream import Stream
 

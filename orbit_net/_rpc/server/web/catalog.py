@@ -6,7 +6,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.descriptor import MethodOptions
-from orbit_net._rpc.codec.json_codec import dump_json, has_json
+from orbit_net._rpc.codec.json.codec import dump_json, has_json
 from orbit_net._rpc.server.descriptors import described_files
 from orbit_net._rpc.server.web.bindings import bindings_of, ranked
 from orbit_net._rpc.server.web.schema import ApiSchema, Method

@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl
 from grpclib.const import Cardinality
 
 from orbit_net._rpc.codec.codec import default_codec, has_default_limit
-from orbit_net._rpc.codec.json_codec import WebJsonCodec, dump_json, has_json
+from orbit_net._rpc.codec.json.codec import WebJsonCodec, dump_json, has_json
 from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY
 from orbit_net._rpc.http2.metadata import check_binary
 from orbit_net._rpc.http2.non_grpc_body import is_grpc, media_type

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_net._rpc.codec.codec import MessageCodec
-from orbit_net._rpc.codec.json_codec import WebJsonCodec
+from orbit_net._rpc.codec.json.codec import WebJsonCodec
 from orbit_net._rpc.codec.pool import SPECIAL, find_type
 from orbit_net._rpc.http2.metadata import encode_binary
 from orbit_net.errors import CodecError

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.class_names import mismatch
 from orbit_net._rpc.codec.fields import fields_of, is_compilable
-from orbit_net._rpc.codec.json_codec import dump_json
+from orbit_net._rpc.codec.json.codec import dump_json
 from orbit_net._rpc.server.web.cookies import escape
 from orbit_net.errors import EncodeError, MessageTypeError
 

@@ -10,7 +10,7 @@ from betterproto2 import encode_varint
 from orbit_net._base.log.escape import quoted
 from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.functions import DEPTH
-from orbit_net._rpc.codec.json_values import read_field_mask
+from orbit_net._rpc.codec.json.values import read_field_mask
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

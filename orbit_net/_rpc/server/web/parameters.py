@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl
 from orbit_net._rpc.codec.failures import ParseError
 from orbit_net._rpc.codec.fields import RANGES
 from orbit_net._rpc.codec.functions import DEPTH
-from orbit_net._rpc.codec.json_reader import load_json
+from orbit_net._rpc.codec.json.reader import load_json
 from orbit_net._rpc.server.web.schema import special
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 from h2.errors import ErrorCodes
 
-from orbit_net._rpc.codec.json_codec import dump_json
+from orbit_net._rpc.codec.json.codec import dump_json
 from orbit_net._rpc.http2.compression import ENCODINGS
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.server.response import OK_TRAILERS

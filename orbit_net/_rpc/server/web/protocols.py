@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
-from orbit_net._rpc.codec.json_codec import dump_json
+from orbit_net._rpc.codec.json.codec import dump_json
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.http2.compression import accept_header, accepted_by
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix

@@ -8,8 +8,8 @@ from urllib.parse import unquote
 
 from orbit_net._rpc.codec.codec import MessageCodec
 from orbit_net._rpc.codec.failures import ParseError
-from orbit_net._rpc.codec.json_codec import dump_json
-from orbit_net._rpc.codec.json_values import Invalid, write_field_mask
+from orbit_net._rpc.codec.json.codec import dump_json
+from orbit_net._rpc.codec.json.values import Invalid, write_field_mask
 from orbit_net._rpc.server.web.masks import implied_paths, masks_in, read_paths, serialized
 from orbit_net._rpc.server.web.parameters import (
     assign,
@@ -25,7 +25,7 @@ from orbit_net._rpc.server.web.parameters import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from orbit_net._rpc.codec.json_codec import WebJsonCodec
+    from orbit_net._rpc.codec.json.codec import WebJsonCodec
     from orbit_net._rpc.server.web.bindings import Binding
     from orbit_net._rpc.server.web.schema import ApiSchema, Field
 

@@ -7,7 +7,7 @@ from google.protobuf import field_mask_pb2, json_format
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.codec.failures import ElementLimitError
-from orbit_net._rpc.codec.json_codec import WebJsonCodec
+from orbit_net._rpc.codec.json.codec import WebJsonCodec
 from support.everything.everything.v1 import Everything
 from support.everything_google import google
 

@@ -6,7 +6,7 @@ import json
 import anyio
 import pytest
 
-from orbit_net._rpc.codec.json_codec import WebJsonCodec
+from orbit_net._rpc.codec.json.codec import WebJsonCodec
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError, MetadataError

@@ -6,10 +6,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec import runtime
-from orbit_net._rpc.codec.decoder import has_rows, write_decoder
-from orbit_net._rpc.codec.encoder import write_encoder
-from orbit_net._rpc.codec.expansion import note_class
 from orbit_net._rpc.codec.fields import fields_of
+from orbit_net._rpc.codec.generators.decoder import has_rows, write_decoder
+from orbit_net._rpc.codec.generators.encoder import write_encoder
+from orbit_net._rpc.codec.generators.expansion import note_class
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ def _bind_rows(decode: Any, field: Field, *, counted: bool) -> None:
 
 
 def _make_rows(field: Field, *, counted: bool) -> Decode:
-    from orbit_net._rpc.codec.rows import rows_source  # noqa: PLC0415 - its tables take a millisecond to build
+    from orbit_net._rpc.codec.generators.rows import rows_source  # noqa: PLC0415 - its tables take a millisecond to build
 
     source = rows_source(field, counted=counted)
     return _no_rows if source is None else compile_function(field.kind.cls, source, "rows")

@@ -17,9 +17,10 @@ from google.protobuf import descriptor_pool, message_factory, struct_pb2
 from google.protobuf.internal import api_implementation, decoder, python_message
 
 from orbit_net import grpcio
-from orbit_net._rpc.codec import pb2_dispatch, pb2_functions
 from orbit_net._rpc.codec.codec import run_serializer
-from orbit_net._rpc.codec.pb2_check import private_state
+from orbit_net._rpc.codec.pb2 import dispatch as pb2_dispatch
+from orbit_net._rpc.codec.pb2 import functions as pb2_functions
+from orbit_net._rpc.codec.pb2.check import private_state
 from orbit_net._rpc.codec.runtime import write
 from orbit_net.codec import Codec, MessageCodec
 from orbit_net.compiler.frontend import read_protos

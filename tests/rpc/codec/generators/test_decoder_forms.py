@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 import support.everything.everything.v1 as ours
 from orbit_net import message as pb
-from orbit_net._rpc.codec import decoder
-from orbit_net._rpc.codec.compilation import source_of
 from orbit_net._rpc.codec.functions import parse
+from orbit_net._rpc.codec.generators import decoder
+from orbit_net._rpc.codec.generators.compilation import source_of
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from support.everything_strategies import messages, mutations

@@ -9,12 +9,19 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.decoder import read_entry, read_in_order, read_packed, read_rest, read_value, write_entry
-from orbit_net._rpc.codec.encoder import write_map, write_repeated, write_value
 from orbit_net._rpc.codec.fields import SCALAR_NAMES, Field, Kind
+from orbit_net._rpc.codec.generators.decoder import (
+    read_entry,
+    read_in_order,
+    read_packed,
+    read_rest,
+    read_value,
+    write_entry,
+)
+from orbit_net._rpc.codec.generators.encoder import write_map, write_repeated, write_value
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.codec.decoder import Cases
+    from orbit_net._rpc.codec.generators.decoder import Cases
     from orbit_net._rpc.codec.source import Source
 
 _FLOATS: Final = ("float", "double")

@@ -17,8 +17,9 @@ import pytest
 
 import support.everything.everything.v1 as ours
 from orbit_net import message as pb
-from orbit_net._rpc.codec import compilation, functions
+from orbit_net._rpc.codec import functions
 from orbit_net._rpc.codec.fields import FIXED, RANGES, fields_of
+from orbit_net._rpc.codec.generators import compilation
 from orbit_net._rpc.codec.meter import BATCH
 from orbit_net._rpc.codec.runtime import Blocks, TooMany, write
 from orbit_net._rpc.codec.times import duration_value, timestamp_value

@@ -113,7 +113,7 @@ def test_cached_hash_of_a_node_id_is_not_pickled():
 @pytest.mark.once
 @duplicates
 def test_public_constants_enums_and_defaults_survive_copy_and_pickle(duplicate, monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "scripts")
+    monkeypatch.syspath_prepend(Path(__file__).parents[4] / "scripts")
     values = []
     for module, names in import_module("website.reference").public().items():
         for found in (getattr(sys.modules[module], name) for name in names):

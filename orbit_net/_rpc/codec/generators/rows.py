@@ -18,8 +18,8 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._rpc.codec.decoder import SLICED
-from orbit_net._rpc.codec.row_fields import MAX_DEPTH, FieldWriter
+from orbit_net._rpc.codec.generators.decoder import SLICED
+from orbit_net._rpc.codec.generators.row_fields import MAX_DEPTH, FieldWriter
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from functools import wraps
 from inspect import get_annotations, isfunction
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.replace import oneofs_of, superseded
+from orbit_net._rpc.codec.classes.replace import oneofs_of, superseded
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.expansion import blocks_of
+from orbit_net._rpc.codec.classes.oneofs import assignment, has_own_setter
 from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, fields_of, is_compilable
-from orbit_net._rpc.codec.oneofs import assignment, has_own_setter
+from orbit_net._rpc.codec.generators.expansion import blocks_of
 from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, UNNAMED_BLOCKS, ZERO, Members, write
 
 if TYPE_CHECKING:

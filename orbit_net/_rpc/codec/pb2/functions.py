@@ -12,9 +12,9 @@ from importlib import import_module
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from orbit_net._rpc.codec.compilation import bind_later, compile_function
+from orbit_net._rpc.codec.generators.compilation import bind_later, compile_function
 from orbit_net._rpc.codec.meter import metered_budget
-from orbit_net._rpc.codec.pb2_source import fields_of, write_decoder, write_encoder
+from orbit_net._rpc.codec.pb2.source import fields_of, write_decoder, write_encoder
 from orbit_net._rpc.codec.runtime import Broken, prefix
 from orbit_net._rpc.codec.source import Source
 

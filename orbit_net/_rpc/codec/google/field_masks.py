@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_net._base.log.escape import quoted
-from orbit_net._rpc.codec.bridge import convert, to_google
 from orbit_net._rpc.codec.fields import fields_of
-from orbit_net._rpc.codec.google_pools import google
+from orbit_net._rpc.codec.google.bridge import convert, to_google
+from orbit_net._rpc.codec.google.pools import google
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -7,7 +7,7 @@ import weakref
 from importlib import import_module
 from typing import Any, Final
 
-from orbit_net._rpc.codec.pb2_functions import parse, serialize
+from orbit_net._rpc.codec.pb2.functions import parse, serialize
 
 _OLDEST: Final = (6, 31)
 _SAMPLE: Final = """

@@ -7,8 +7,8 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.codec.compilation import compile_function
 from orbit_net._rpc.codec.fields import fields_of
+from orbit_net._rpc.codec.generators.compilation import compile_function
 from orbit_net._rpc.codec.runtime import Broken, sequence
 from orbit_net._rpc.codec.source import Source
 

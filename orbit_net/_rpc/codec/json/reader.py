@@ -15,19 +15,19 @@ from betterproto2 import Casing
 from betterproto2.casing import safe_snake_case
 
 from orbit_net._base.log.escape import quoted
-from orbit_net._rpc.codec import json_values
+from orbit_net._rpc.codec.classes.oneofs import assignment
 from orbit_net._rpc.codec.codec import MessageCodec
-from orbit_net._rpc.codec.compilation import compile_function, encoder_of, variant_of
-from orbit_net._rpc.codec.decoder import default_of, has_hooks, is_plain
-from orbit_net._rpc.codec.expansion import blocks_of, note_class
 from orbit_net._rpc.codec.failures import JsonSyntaxError, ParseError, UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
 from orbit_net._rpc.codec.foreign import foreign_name
 from orbit_net._rpc.codec.functions import DEPTH
-from orbit_net._rpc.codec.json_foreign import is_special, read_foreign
-from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
+from orbit_net._rpc.codec.generators.compilation import compile_function, encoder_of, variant_of
+from orbit_net._rpc.codec.generators.decoder import default_of, has_hooks, is_plain
+from orbit_net._rpc.codec.generators.expansion import blocks_of, note_class
+from orbit_net._rpc.codec.json import values as json_values
+from orbit_net._rpc.codec.json.foreign import is_special, read_foreign
+from orbit_net._rpc.codec.json.values import Invalid, read_key, read_scalar, unexpected
 from orbit_net._rpc.codec.meter import BATCH, SMALL, UNITS_A_VALUE, current_meter, metered
-from orbit_net._rpc.codec.oneofs import assignment
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
 from orbit_net._rpc.codec.runtime import UNNAMED_BLOCKS, Members
 from orbit_net._rpc.codec.source import Source

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final, TypeVar, cast
 
 from orbit_net._rpc.codec.codec import MessageCodec
-from orbit_net._rpc.codec.google_pools import find_descriptor, google
+from orbit_net._rpc.codec.google.pools import find_descriptor, google
 
 _Message = TypeVar("_Message")
 

@@ -11,7 +11,7 @@ import pytest
 import support.everything.everything.v1 as ours
 from orbit_net._rpc.codec.codec import default_codec
 from orbit_net._rpc.codec.failures import ElementLimitError
-from orbit_net._rpc.codec.json_codec import WebJsonCodec
+from orbit_net._rpc.codec.json.codec import WebJsonCodec
 from orbit_net._rpc.codec.runtime import write
 from orbit_net.codec import Codec, JsonCodec
 from orbit_net.errors import DecodeError
@@ -136,6 +136,6 @@ except DecodeError as error:
     ],
 )
 def test_decoding_takes_at_most_120_times_the_size_in_memory(cls, start, unit, end, accepted):
-    data, tests = start + unit * (SIZE // len(unit)) + end, Path(__file__).parents[2]
+    data, tests = start + unit * (SIZE // len(unit)) + end, Path(__file__).parents[3]
     done = subprocess.run([sys.executable, "-c", CAPPED, cls], input=data, cwd=tests, capture_output=True, check=False)
     assert done.stdout.strip() == (b"accepted" if accepted else b"ElementLimitError"), done.stderr

@@ -14,10 +14,10 @@ from datetime import timedelta
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_net._rpc.codec.decoder import FOLD, FOLD_MANY, WIDE, default_of, has_hooks
-from orbit_net._rpc.codec.expansion import blocks_of, note_class
+from orbit_net._rpc.codec.classes.oneofs import assignment
 from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, fields_of
-from orbit_net._rpc.codec.oneofs import assignment
+from orbit_net._rpc.codec.generators.decoder import FOLD, FOLD_MANY, WIDE, default_of, has_hooks
+from orbit_net._rpc.codec.generators.expansion import blocks_of, note_class
 from orbit_net._rpc.codec.runtime import SECONDS_BY_BYTE, Members, write
 
 if TYPE_CHECKING:

@@ -66,7 +66,8 @@ def _convert(function: Any, value: Any, *, decoding: bool) -> Any:
 def load() -> ModuleType | None:
     """Return the module with the compiled functions, or None if they do not match the installed protobuf."""
     try:
-        from orbit_net._rpc.codec import pb2_check, pb2_functions  # noqa: PLC0415 - after the warm-up
+        from orbit_net._rpc.codec.pb2 import check as pb2_check  # noqa: PLC0415 - after the warm-up
+        from orbit_net._rpc.codec.pb2 import functions as pb2_functions  # noqa: PLC0415 - after the warm-up
 
         return pb2_functions if pb2_check.matches_protobuf() else None
     except Exception as error:

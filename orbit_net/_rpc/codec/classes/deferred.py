@@ -13,7 +13,7 @@ from functools import partial
 from inspect import get_annotations
 from typing import Any, Final
 
-from orbit_net._rpc.codec.oneofs import oneof_attributes
+from orbit_net._rpc.codec.classes.oneofs import oneof_attributes
 
 _ADDED: Final = ("__init__", "__match_args__", "__dataclass_params__", "__dataclass_fields__") + (
     ("__replace__",) if sys.version_info >= (3, 13) else ()

@@ -17,9 +17,9 @@ from orbit_net._rpc.codec.class_names import mismatch
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
 from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
-from orbit_net._rpc.codec.json_reader import from_loaded, load_json
-from orbit_net._rpc.codec.json_values import blocks_left, elements_left, weigh
-from orbit_net._rpc.codec.json_writer import dict_writer
+from orbit_net._rpc.codec.json.reader import from_loaded, load_json
+from orbit_net._rpc.codec.json.values import blocks_left, elements_left, weigh
+from orbit_net._rpc.codec.json.writer import dict_writer
 from orbit_net._rpc.codec.meter import SMALL, current_meter, report
 from orbit_net._rpc.codec.runtime import Blocks
 from orbit_net.errors import DecodeError, MessageTypeError

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from betterproto2 import Casing
 
-from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.betterproto_messages import is_strict, own_bytes
 from orbit_net._rpc.codec.codec import MessageCodec
-from orbit_net._rpc.codec.compilation import compile_function, variant_of
 from orbit_net._rpc.codec.failures import ParseError, SerializeError
 from orbit_net._rpc.codec.fields import RANGES, fields_of
 from orbit_net._rpc.codec.foreign import foreign_name, foreign_to_dict
 from orbit_net._rpc.codec.functions import DEPTH, encode_error, parse
-from orbit_net._rpc.codec.json_foreign import is_special
-from orbit_net._rpc.codec.json_values import Invalid, write_key, write_scalar
+from orbit_net._rpc.codec.generators.compilation import compile_function, variant_of
+from orbit_net._rpc.codec.json import values as json_values
+from orbit_net._rpc.codec.json.foreign import is_special
+from orbit_net._rpc.codec.json.values import Invalid, write_key, write_scalar
 from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
 from orbit_net._rpc.codec.runtime import Broken, entries, expect, sequence
 from orbit_net._rpc.codec.source import Source

@@ -12,12 +12,12 @@ from importlib import import_module
 from typing import Any, Final
 
 from orbit_net._base.log.escape import quoted
-from orbit_net._rpc.codec import json_values
 from orbit_net._rpc.codec.betterproto_messages import is_betterproto, own_from_dict
 from orbit_net._rpc.codec.failures import UnknownFieldError, UnknownTypeError
 from orbit_net._rpc.codec.fields import SCALAR_NAMES
 from orbit_net._rpc.codec.foreign import foreign_name
-from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
+from orbit_net._rpc.codec.json import values as json_values
+from orbit_net._rpc.codec.json.values import Invalid, read_key, read_scalar, unexpected
 from orbit_net._rpc.codec.meter import UNITS_A_VALUE, metered
 from orbit_net._rpc.codec.pool import SPECIAL
 

@@ -1,0 +1,1 @@
+"""Completes a generated message class: its deferred dataclass, and the behaviour of its oneofs."""

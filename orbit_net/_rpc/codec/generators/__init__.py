@@ -1,0 +1,1 @@
+"""Generates and compiles the binary encoder, the decoder and the ``==`` of a message class."""

@@ -1,0 +1,1 @@
+"""Runs compiled encoders and decoders on the classes of pure-Python google.protobuf."""
