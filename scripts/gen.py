@@ -12,7 +12,7 @@ from orbit_net.cli import main  # noqa: E402
 from orbit_net.compiler.frontend import read_files  # noqa: E402
 from orbit_net.compiler.frontend.wire import delimited  # noqa: E402
 from orbit_net.compiler.frontend.writer import serialize  # noqa: E402
-from orbit_net.compiler.inputs import find_inputs  # noqa: E402
+from orbit_net.compiler.sources.inputs import find_inputs  # noqa: E402
 
 EXAMPLE = ROOT / "docs" / "examples" / "greeter"
 LIBRARY = ROOT / "docs" / "examples" / "library"

@@ -12,11 +12,19 @@ passes that to ``symbols`` (the class of each type), ``services`` (with ``model`
 names, ``sharing`` keeps what other runs have generated, and ``output`` writes the result.
 """
 
-from .build import compile_protos
-from .errors import CompileError
-from .importer import load_protos
-from .output import changed_files, differences, files_losing_messages, leftovers, losses, stale_files, write
-from .plugin import generate
+from orbit_net.compiler.build import compile_protos
+from orbit_net.compiler.errors import CompileError
+from orbit_net.compiler.importer import load_protos
+from orbit_net.compiler.output import (
+    changed_files,
+    differences,
+    files_losing_messages,
+    leftovers,
+    losses,
+    stale_files,
+    write,
+)
+from orbit_net.compiler.plugin import generate
 
 __all__ = [
     "CompileError",

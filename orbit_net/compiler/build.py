@@ -5,25 +5,25 @@ from __future__ import annotations
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
-from .arrays import array_fields
-from .dependencies import with_classes
-from .errors import CompileError
-from .frontend import read_files
-from .frontend.file_names import check_name
-from .inputs import find_inputs
-from .messages import generate_messages
-from .model import modules
-from .parameters import Parameters
-from .placement import on_path, refuse_without_package
-from .renames import renamed_members, renamed_services, renamed_types
-from .services import generate_services
-from .symbols import Symbols
+from orbit_net.compiler.emitters.arrays import array_fields
+from orbit_net.compiler.emitters.dependencies import with_classes
+from orbit_net.compiler.emitters.messages import generate_messages
+from orbit_net.compiler.emitters.model import modules
+from orbit_net.compiler.emitters.services import generate_services
+from orbit_net.compiler.errors import CompileError
+from orbit_net.compiler.frontend import read_files
+from orbit_net.compiler.frontend.file_names import check_name
+from orbit_net.compiler.naming.symbols import Symbols
+from orbit_net.compiler.parameters import Parameters
+from orbit_net.compiler.placement import on_path, refuse_without_package
+from orbit_net.compiler.renames import renamed_members, renamed_services, renamed_types
+from orbit_net.compiler.sources.inputs import find_inputs
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
     from pathlib import Path
 
-    from .frontend.tree import Field, File
+    from orbit_net.compiler.frontend.tree import Field, File
 
 __all__ = ["Generated", "compile_protos", "generate_files"]
 

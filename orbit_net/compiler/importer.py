@@ -12,8 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.fork import fork_safe_lock
-
-from .build import compile_protos
+from orbit_net.compiler.build import compile_protos
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

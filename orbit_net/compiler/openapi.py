@@ -10,18 +10,16 @@ from orbit_net._rpc.server.web.openapi import GENERATOR, document
 from orbit_net._rpc.server.web.patches import parse_patch
 from orbit_net._rpc.server.web.schema import ApiSchema
 from orbit_net._rpc.server.web.settings import WebSettings, is_closed
-
-from .comments import comments_by_name
-from .errors import CompileError, Mistake
-from .frontend.writer import serialize
+from orbit_net.compiler.emitters.comments import comments_by_name
+from orbit_net.compiler.errors import CompileError, Mistake
+from orbit_net.compiler.frontend.writer import serialize
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._rpc.server.web.schema import Method
-
-    from .frontend.tree import File
-    from .inputs import Inputs
+    from orbit_net.compiler.frontend.tree import File
+    from orbit_net.compiler.sources.inputs import Inputs
 
 
 def openapi_text(inputs: Inputs, parsed: list[File], patch: Path | None = None) -> str:

@@ -8,10 +8,10 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from .errors import CompileError, Mistake
-from .grpcio_style.names import module_path
-from .inputs import files_below
-from .marker import GRPCIO_MARK, PLAIN_PACKAGE, is_from_grpcio_tools, is_generated, sources_of
+from orbit_net.compiler.errors import CompileError, Mistake
+from orbit_net.compiler.grpcio_style.names import module_path
+from orbit_net.compiler.marker import GRPCIO_MARK, PLAIN_PACKAGE, is_from_grpcio_tools, is_generated, sources_of
+from orbit_net.compiler.sources.inputs import files_below
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

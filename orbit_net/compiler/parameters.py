@@ -5,7 +5,7 @@ from __future__ import annotations
 import keyword
 from dataclasses import dataclass, fields
 
-from .errors import CompileError
+from orbit_net.compiler.errors import CompileError
 
 __all__ = ["Parameters"]
 

@@ -11,15 +11,15 @@ import sys
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING
 
-from .errors import CompileError
-from .fallback import assign_names
-from .frontend.locations import mistake
-from .marker import PLAIN_PACKAGE
+from orbit_net.compiler.errors import CompileError
+from orbit_net.compiler.frontend.locations import mistake
+from orbit_net.compiler.marker import PLAIN_PACKAGE
+from orbit_net.compiler.naming.fallback import assign_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from .frontend.tree import File
+    from orbit_net.compiler.frontend.tree import File
 
 __all__ = ["on_path", "refuse_without_package", "top_names"]
 

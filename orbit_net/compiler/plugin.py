@@ -14,17 +14,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.log.escape import printable
-
-from .errors import CompileError, Mistake
-from .frontend.tree import Edition
-from .frontend.wire import delimited, number
-from .images import by_name
-from .inputs import Inputs
-from .marker import PLAIN_PACKAGE
-from .output import changed_files, generated_text
-from .parameters import Parameters
-from .raw import submessages
-from .sharing import generate_into
+from orbit_net.compiler.errors import CompileError, Mistake
+from orbit_net.compiler.frontend.raw import submessages
+from orbit_net.compiler.frontend.tree import Edition
+from orbit_net.compiler.frontend.wire import delimited, number
+from orbit_net.compiler.marker import PLAIN_PACKAGE
+from orbit_net.compiler.output import changed_files, generated_text
+from orbit_net.compiler.parameters import Parameters
+from orbit_net.compiler.sharing import generate_into
+from orbit_net.compiler.sources.images import by_name
+from orbit_net.compiler.sources.inputs import Inputs
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping

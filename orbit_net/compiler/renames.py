@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .casing import pascal_case, snake_case
-from .frontend.tree import Message
-from .members import field_names, usual_value_names, value_names
-from .placement import top_names
-from .services import module_names
-from .symbols import declarations, local_name
+from orbit_net.compiler.emitters.services import module_names
+from orbit_net.compiler.frontend.tree import Message
+from orbit_net.compiler.naming.casing import pascal_case, snake_case
+from orbit_net.compiler.naming.members import field_names, usual_value_names, value_names
+from orbit_net.compiler.naming.symbols import declarations, local_name
+from orbit_net.compiler.placement import top_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from .frontend.tree import File
-    from .model import Module
-    from .symbols import Symbols
+    from orbit_net.compiler.emitters.model import Module
+    from orbit_net.compiler.frontend.tree import File
+    from orbit_net.compiler.naming.symbols import Symbols
 
 __all__ = ["renamed_members", "renamed_services", "renamed_types"]
 

@@ -11,21 +11,21 @@ import re
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final
 
-from .arrays import array_fields
-from .build import generate_files
-from .errors import CompileError, Mistake
-from .frontend.loader import Loader
-from .images import is_built_in
-from .marker import PLAIN_PACKAGE, arrays_of, sources_of
-from .output import generated_modules, generated_text, stale_files
+from orbit_net.compiler.build import generate_files
+from orbit_net.compiler.emitters.arrays import array_fields
+from orbit_net.compiler.errors import CompileError, Mistake
+from orbit_net.compiler.frontend.loader import Loader
+from orbit_net.compiler.marker import PLAIN_PACKAGE, arrays_of, sources_of
+from orbit_net.compiler.output import generated_modules, generated_text, stale_files
+from orbit_net.compiler.sources.images import is_built_in
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
     from pathlib import Path
 
-    from .build import Generated
-    from .inputs import Inputs
-    from .parameters import Parameters
+    from orbit_net.compiler.build import Generated
+    from orbit_net.compiler.parameters import Parameters
+    from orbit_net.compiler.sources.inputs import Inputs
 
 __all__ = ["generate_into", "obsolete_stubs", "orphans", "removed_arrays", "removed_types"]
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from conformance.runner import Runner, Unavailable, find
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 
 __all__ = ["main"]
 

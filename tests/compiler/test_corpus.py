@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net.compiler.casing import pascal_case
+from orbit_net.compiler.naming.casing import pascal_case
 from orbit_net.server import Service
 from support.google_classes import Generated, compare, fill
 from support.hard_protos import Corpus, corpus

@@ -12,7 +12,7 @@ import pytest
 from google.protobuf.descriptor_pb2 import FieldOptions, FileDescriptorProto, FileDescriptorSet
 
 from orbit_net.compiler import compile_protos
-from orbit_net.compiler.dependencies import closure
+from orbit_net.compiler.emitters.dependencies import closure
 from orbit_net.compiler.frontend.descriptors import read_descriptor
 
 

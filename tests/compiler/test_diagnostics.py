@@ -55,7 +55,7 @@ def test_missing_google_proto_suggests_installing_googleapis_common_protos(
     def missing(name: str) -> None:
         raise PackageNotFoundError(name)
 
-    monkeypatch.setattr("orbit_net.compiler.common_protos.distribution", missing)
+    monkeypatch.setattr("orbit_net.compiler.frontend.common_protos.distribution", missing)
     [line] = complain(a='import "google/type/money.proto";')
     assert re.match(r"a.proto:2:1: .*google/type/money.proto.*googleapis-common-protos", line)
 

@@ -16,7 +16,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.compiler import compile_protos, generate, load_protos
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 from support.hard_protos import corpus
 
 GOLDEN = Path(__file__).parent / "golden"

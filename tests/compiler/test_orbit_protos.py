@@ -11,10 +11,10 @@ from orbit_net._rpc.codec.pool import ORBIT_PACKAGES
 from orbit_net.codec import JsonCodec
 from orbit_net.compiler import compile_protos, load_protos
 from orbit_net.compiler.frontend import read_files, read_protos
+from orbit_net.compiler.frontend.orbit_protos import find_orbit_proto
 from orbit_net.compiler.frontend.wire import delimited
-from orbit_net.compiler.inputs import Inputs
-from orbit_net.compiler.orbit_protos import find_orbit_proto
-from orbit_net.compiler.symbols import Symbols
+from orbit_net.compiler.naming.symbols import Symbols
+from orbit_net.compiler.sources.inputs import Inputs
 from orbit_net.errors import EncodeError
 from orbit_net.orbit_rs import NodeId, NodeIdConverter
 from orbit_net.proto.orbit.shared import NodeIdProto, NodeStatusProto

@@ -19,7 +19,7 @@ from google.protobuf.descriptor_pb2 import (
 
 from orbit_net.compiler import generate
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 
 PLUGIN = Path(sysconfig.get_path("scripts"), "protoc-gen-orbit_net")
 

@@ -15,8 +15,8 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net import sync
 from orbit_net.client import CallOptions, Channel, ClientStream, ResponseStream, Stub, UnaryCall
-from orbit_net.compiler.comments import docstring
-from orbit_net.compiler.reserved_names import METHODS
+from orbit_net.compiler.emitters.comments import docstring
+from orbit_net.compiler.naming.reserved_names import METHODS
 from orbit_net.errors import EncodeError, MessageTypeError
 from orbit_net.server import Server, ServerStream, Service
 

@@ -9,7 +9,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.compiler import generate
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 
 
 def _uses(package, kind):

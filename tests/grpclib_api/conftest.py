@@ -18,7 +18,7 @@ from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest, CodeGenera
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import Inputs
+from orbit_net.compiler.sources.inputs import Inputs
 
 PROTOS = Path(__file__).parent / "protos"
 PROTO = "relay/v1/relay.proto"

@@ -32,7 +32,7 @@ from orbit_net.client import (
     TlsConfig,
     TransportConfig,
 )
-from orbit_net.compiler.reserved_names import METHODS
+from orbit_net.compiler.naming.reserved_names import METHODS
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.messaging import ActorServer, Link, LinkSettings

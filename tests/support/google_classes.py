@@ -18,7 +18,7 @@ from orbit_net._rpc.codec.fields import fields_of
 from orbit_net.codec import Codec
 from orbit_net.compiler import compile_protos, write
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 
 __all__ = ["Generated", "compare", "fill", "scalar"]
 

@@ -6,8 +6,8 @@ import keyword
 import random
 from dataclasses import dataclass, field
 
-from orbit_net.compiler.casing import pascal_case
-from orbit_net.compiler.reserved_names import FIELDS, METHODS
+from orbit_net.compiler.naming.casing import pascal_case
+from orbit_net.compiler.naming.reserved_names import FIELDS, METHODS
 
 __all__ = ["Corpus", "corpus"]
 

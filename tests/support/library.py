@@ -10,7 +10,7 @@ from pathlib import Path
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import Inputs
+from orbit_net.compiler.sources.inputs import Inputs
 
 __all__ = ["LIBRARY_PROTO", "library", "write_protoset"]
 

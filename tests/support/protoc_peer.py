@@ -9,7 +9,7 @@ from grpc_tools import protoc
 
 from orbit_net.compiler import CompileError
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import Inputs
+from orbit_net.compiler.sources.inputs import Inputs
 
 INCLUDE = Path(distribution("grpcio-tools").locate_file("grpc_tools/_proto"))
 

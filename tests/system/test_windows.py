@@ -27,7 +27,7 @@ from orbit_net.cli import main as command_line
 from orbit_net.client import Channel
 from orbit_net.compiler.errors import CompileError
 from orbit_net.compiler.frontend.loader import read_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 from orbit_net.errors import ConfigurationError, ConnectError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.net import SocketStream, TcpAddress, UnixAddress, connect, listen

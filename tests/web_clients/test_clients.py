@@ -20,7 +20,7 @@ import pytest
 from orbit_net.cli import main
 from orbit_net.compiler.frontend import read_protos
 from orbit_net.compiler.frontend.wire import delimited
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 from orbit_net.server import Server
 from support.certificates import Site
 from support.etcd_server import free_ports

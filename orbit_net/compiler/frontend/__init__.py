@@ -5,6 +5,6 @@ resolution), ``options``, ``checks`` and ``edition_checks``, and ``writer``. ``d
 from the output of another compiler.
 """
 
-from .loader import read_files, read_protos
+from orbit_net.compiler.frontend.loader import read_files, read_protos
 
 __all__ = ["read_files", "read_protos"]

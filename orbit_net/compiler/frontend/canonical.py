@@ -8,14 +8,13 @@ from __future__ import annotations
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.compiler.raw import SOURCE_CODE_INFO, field_spans
-
-from .tree import Field, Label, Message
-from .well_known import descriptor_message
-from .wire import delimited
+from orbit_net.compiler.frontend.raw import SOURCE_CODE_INFO, field_spans
+from orbit_net.compiler.frontend.tree import Field, Label, Message
+from orbit_net.compiler.frontend.well_known import descriptor_message
+from orbit_net.compiler.frontend.wire import delimited
 
 if TYPE_CHECKING:
-    from .tree import File
+    from orbit_net.compiler.frontend.tree import File
 
 __all__ = ["Canonicalizer"]
 

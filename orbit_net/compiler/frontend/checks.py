@@ -8,9 +8,9 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from .edition_checks import check_edition_rules, lifetime_problem
-from .features import feature, is_closed, is_packable
-from .tree import (
+from orbit_net.compiler.frontend.edition_checks import check_edition_rules, lifetime_problem
+from orbit_net.compiler.frontend.features import feature, is_closed, is_packable
+from orbit_net.compiler.frontend.tree import (
     INT32_MAX,
     MAX_FIELD_NUMBER,
     Edition,
@@ -27,8 +27,8 @@ from .tree import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from .symbols import Symbols
-    from .tree import File, Range
+    from orbit_net.compiler.frontend.symbols import Symbols
+    from orbit_net.compiler.frontend.tree import File, Range
 
 __all__ = ["check"]
 

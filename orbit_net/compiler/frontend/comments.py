@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from .tokens import Tokens
+    from orbit_net.compiler.frontend.tokens import Tokens
 
 __all__ = ["Comments", "comments_before", "decode_comment"]
 

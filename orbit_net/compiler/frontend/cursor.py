@@ -5,11 +5,11 @@ from __future__ import annotations
 from math import copysign
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from .tokens import integer_value, is_identifier, is_number, is_string, string_value
-from .tree import Reference
+from orbit_net.compiler.frontend.tokens import integer_value, is_identifier, is_number, is_string, string_value
+from orbit_net.compiler.frontend.tree import Reference
 
 if TYPE_CHECKING:
-    from .tokens import Tokens
+    from orbit_net.compiler.frontend.tokens import Tokens
 
 __all__ = ["Cursor", "ParseError"]
 

@@ -6,10 +6,10 @@ import struct
 from math import copysign, inf
 from typing import TYPE_CHECKING, Final
 
-from .tree import INTEGER_RANGES, Type
+from orbit_net.compiler.frontend.tree import INTEGER_RANGES, Type
 
 if TYPE_CHECKING:
-    from .cursor import Cursor
+    from orbit_net.compiler.frontend.cursor import Cursor
 
 __all__ = ["read_default", "single_precision"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .tree import INTEGER_RANGES, MAX_FIELD_NUMBER, Enum, Field, File, Message, Range, Type
+from orbit_net.compiler.frontend.tree import INTEGER_RANGES, MAX_FIELD_NUMBER, Enum, Field, File, Message, Range, Type
 
 __all__ = ["check_descriptor", "check_identifiers"]
 

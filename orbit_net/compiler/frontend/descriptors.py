@@ -8,12 +8,11 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto  # type: ignore[i
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 
 from orbit_net.compiler.errors import CompileError, Mistake
-from orbit_net.compiler.raw import SOURCE_CODE_INFO, packed_varints, submessages, without_field
-
-from .comments import decode_comment
-from .descriptor_checks import check_identifiers
-from .tokens import Tokens
-from .tree import (
+from orbit_net.compiler.frontend.comments import decode_comment
+from orbit_net.compiler.frontend.descriptor_checks import check_identifiers
+from orbit_net.compiler.frontend.raw import SOURCE_CODE_INFO, packed_varints, submessages, without_field
+from orbit_net.compiler.frontend.tokens import Tokens
+from orbit_net.compiler.frontend.tree import (
     Edition,
     Enum,
     EnumValue,

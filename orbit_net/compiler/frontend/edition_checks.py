@@ -5,13 +5,25 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from .features import feature, is_closed, is_packable, own_feature
-from .tree import Edition, Enum, EnumValue, Field, File, Label, Message, Method, Oneof, Service, Type
+from orbit_net.compiler.frontend.features import feature, is_closed, is_packable, own_feature
+from orbit_net.compiler.frontend.tree import (
+    Edition,
+    Enum,
+    EnumValue,
+    Field,
+    File,
+    Label,
+    Message,
+    Method,
+    Oneof,
+    Service,
+    Type,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from .tree import Node
+    from orbit_net.compiler.frontend.tree import Node
 
 __all__ = ["check_edition_rules", "check_visibility", "lifetime_problem"]
 

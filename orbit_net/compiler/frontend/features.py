@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .tree import Edition, Enum, Field, Label, Node, Type
+from orbit_net.compiler.frontend.tree import Edition, Enum, Field, Label, Node, Type
 
 __all__ = ["feature", "is_closed", "is_delimited", "is_packable", "is_packed", "own_feature"]
 

@@ -6,30 +6,28 @@ import codecs
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.compiler.common_protos import find_common, missing_hint, validation_rules
 from orbit_net.compiler.errors import CompileError, Mistake
-from orbit_net.compiler.orbit_protos import find_orbit_proto
-
-from .canonical import Canonicalizer
-from .checks import check
-from .descriptor_checks import check_descriptor
-from .descriptors import read_descriptor
-from .edition_checks import check_visibility
-from .file_names import is_canonical
-from .options import interpret_options
-from .parser import parse
-from .symbols import Scope, Symbols
-from .tokens import Tokens
-from .tree import File
-from .well_known import well_known_file
-from .writer import serialize
+from orbit_net.compiler.frontend.canonical import Canonicalizer
+from orbit_net.compiler.frontend.checks import check
+from orbit_net.compiler.frontend.common_protos import find_common, missing_hint, validation_rules
+from orbit_net.compiler.frontend.descriptor_checks import check_descriptor
+from orbit_net.compiler.frontend.descriptors import read_descriptor
+from orbit_net.compiler.frontend.edition_checks import check_visibility
+from orbit_net.compiler.frontend.file_names import is_canonical
+from orbit_net.compiler.frontend.options import interpret_options
+from orbit_net.compiler.frontend.orbit_protos import find_orbit_proto
+from orbit_net.compiler.frontend.parser import parse
+from orbit_net.compiler.frontend.symbols import Scope, Symbols
+from orbit_net.compiler.frontend.tokens import Tokens
+from orbit_net.compiler.frontend.tree import File
+from orbit_net.compiler.frontend.well_known import well_known_file
+from orbit_net.compiler.frontend.writer import serialize
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from orbit_net.compiler.inputs import Inputs
-
-    from .tree import Import
+    from orbit_net.compiler.frontend.tree import Import
+    from orbit_net.compiler.sources.inputs import Inputs
 
 __all__ = ["Loader", "read_files", "read_protos"]
 

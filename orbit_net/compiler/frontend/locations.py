@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from orbit_net.compiler.errors import Mistake
-
-from .comments import comments_before
-from .tree import Location, Node
+from orbit_net.compiler.frontend.comments import comments_before
+from orbit_net.compiler.frontend.tree import Location, Node
 
 __all__ = ["comments_of", "mistake"]
 

@@ -4,16 +4,28 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from .cursor import Cursor, ParseError
-from .features import feature, is_closed, is_delimited
-from .tokens import is_identifier
-from .tree import INTEGER_RANGES, Edition, Enum, EnumValue, Field, File, Label, Message, Range, Type, Values
-from .well_known import descriptor_message
-from .wire import encode_values
+from orbit_net.compiler.frontend.cursor import Cursor, ParseError
+from orbit_net.compiler.frontend.features import feature, is_closed, is_delimited
+from orbit_net.compiler.frontend.tokens import is_identifier
+from orbit_net.compiler.frontend.tree import (
+    INTEGER_RANGES,
+    Edition,
+    Enum,
+    EnumValue,
+    Field,
+    File,
+    Label,
+    Message,
+    Range,
+    Type,
+    Values,
+)
+from orbit_net.compiler.frontend.well_known import descriptor_message
+from orbit_net.compiler.frontend.wire import encode_values
 
 if TYPE_CHECKING:
-    from .symbols import Scope
-    from .tree import Node, OptionStatement
+    from orbit_net.compiler.frontend.symbols import Scope
+    from orbit_net.compiler.frontend.tree import Node, OptionStatement
 
 __all__ = ["interpret_options"]
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from .cursor import Cursor, ParseError
-from .defaults import read_default
-from .tokens import Tokens, is_identifier, is_number, is_string
-from .tree import (
+from orbit_net.compiler.frontend.cursor import Cursor, ParseError
+from orbit_net.compiler.frontend.defaults import read_default
+from orbit_net.compiler.frontend.tokens import Tokens, is_identifier, is_number, is_string
+from orbit_net.compiler.frontend.tree import (
     INT32_MAX,
     INTEGER_RANGES,
     MAX_FIELD_NUMBER,

@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from .tree import Enum, EnumValue, Field, File, Message, Method, Node, Range, Reference, Service, Type
+from orbit_net.compiler.frontend.tree import (
+    Enum,
+    EnumValue,
+    Field,
+    File,
+    Message,
+    Method,
+    Node,
+    Range,
+    Reference,
+    Service,
+    Type,
+)
 
 __all__ = ["Scope", "Symbols"]
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from .tokens import Tokens
+    from orbit_net.compiler.frontend.tokens import Tokens
 
 __all__ = [
     "INT32_MAX",

@@ -6,9 +6,9 @@ import re
 from functools import cache
 from importlib import import_module
 
-from .descriptors import read_descriptor
-from .symbols import Scope, Symbols
-from .tree import File, Message
+from orbit_net.compiler.frontend.descriptors import read_descriptor
+from orbit_net.compiler.frontend.symbols import Scope, Symbols
+from orbit_net.compiler.frontend.tree import File, Message
 
 __all__ = ["descriptor_message", "well_known_file"]
 

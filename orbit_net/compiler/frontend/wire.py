@@ -5,12 +5,12 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Any, Final
 
-from .defaults import single_precision
-from .features import feature, is_delimited, is_packed
-from .tree import Label, Message, Type, Values
+from orbit_net.compiler.frontend.defaults import single_precision
+from orbit_net.compiler.frontend.features import feature, is_delimited, is_packed
+from orbit_net.compiler.frontend.tree import Label, Message, Type, Values
 
 if TYPE_CHECKING:
-    from .tree import Field
+    from orbit_net.compiler.frontend.tree import Field
 
 __all__ = ["delimited", "encode_values", "number", "varint"]
 

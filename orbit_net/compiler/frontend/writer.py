@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from orbit_net.compiler.raw import SOURCE_CODE_INFO, without_field
-
-from .locations import comments_of
-from .tree import Edition, Node, camel_case
-from .wire import delimited, encode_values, number, varint
+from orbit_net.compiler.frontend.locations import comments_of
+from orbit_net.compiler.frontend.raw import SOURCE_CODE_INFO, without_field
+from orbit_net.compiler.frontend.tree import Edition, Node, camel_case
+from orbit_net.compiler.frontend.wire import delimited, encode_values, number, varint
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from .tree import Enum, EnumValue, Field, File, Message, Method, Oneof, Range, Service
+    from orbit_net.compiler.frontend.tree import Enum, EnumValue, Field, File, Message, Method, Oneof, Range, Service
 
 __all__ = ["serialize"]
 

@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING
 from orbit_net.compiler.errors import CompileError, Mistake
 from orbit_net.compiler.frontend import read_files
 from orbit_net.compiler.frontend.file_names import check_name
+from orbit_net.compiler.grpcio_style.messages import messages_source
+from orbit_net.compiler.grpcio_style.names import module_name, module_path
+from orbit_net.compiler.grpcio_style.services import ADAPTER_IMPORT, EITHER_IMPORT, services_source
+from orbit_net.compiler.grpcio_style.typing_stub import typing_source
 from orbit_net.compiler.importer import import_sources
-from orbit_net.compiler.inputs import Inputs
-
-from .messages import messages_source
-from .names import module_name, module_path
-from .services import ADAPTER_IMPORT, EITHER_IMPORT, services_source
-from .typing_stub import typing_source
+from orbit_net.compiler.sources.inputs import Inputs
 
 if TYPE_CHECKING:
     from types import ModuleType

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.compiler.descriptors import bytes_literals
+from orbit_net.compiler.emitters.descriptors import bytes_literals
+from orbit_net.compiler.frontend.raw import submessages
 from orbit_net.compiler.frontend.tree import Enum, File, Message, Service, Values
 from orbit_net.compiler.frontend.writer import serialize
-from orbit_net.compiler.raw import submessages
-
-from .names import alias, header, import_lines, is_importable, module_name
+from orbit_net.compiler.grpcio_style.names import alias, header, import_lines, is_importable, module_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -5,10 +5,9 @@ from __future__ import annotations
 import keyword
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.compiler.comments import docstring, full_comment
-from orbit_net.compiler.symbols import local_name
-
-from .names import alias, header, import_lines, is_importable
+from orbit_net.compiler.emitters.comments import docstring, full_comment
+from orbit_net.compiler.grpcio_style.names import alias, header, import_lines, is_importable
+from orbit_net.compiler.naming.symbols import local_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.compiler.comments import docstring, main_comment
-from orbit_net.compiler.fields import SCALARS
+from orbit_net.compiler.emitters.comments import docstring, main_comment
+from orbit_net.compiler.emitters.fields import SCALARS
 from orbit_net.compiler.frontend.tree import Enum, Label, Message
-from orbit_net.compiler.symbols import local_name
-
-from .names import alias, header, import_lines, is_importable, module_name
+from orbit_net.compiler.grpcio_style.names import alias, header, import_lines, is_importable, module_name
+from orbit_net.compiler.naming.symbols import local_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -8,7 +8,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from compiler.frontend.invalid_files import INVALID, P3, SAMPLES
 from orbit_net.compiler import CompileError
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import Inputs
+from orbit_net.compiler.sources.inputs import Inputs
 
 pytestmark = pytest.mark.once
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from orbit_net.compiler.frontend.tree import File
-    from orbit_net.compiler.inputs import Inputs
+    from orbit_net.compiler.sources.inputs import Inputs
 
 
 _DESCRIPTION = """\
@@ -158,8 +158,8 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _inputs(options: argparse.Namespace) -> Inputs:
-    from orbit_net.compiler.buf import config_in  # noqa: PLC0415
-    from orbit_net.compiler.inputs import find_inputs  # noqa: PLC0415
+    from orbit_net.compiler.sources.buf import config_in  # noqa: PLC0415
+    from orbit_net.compiler.sources.inputs import find_inputs  # noqa: PLC0415
 
     if not options.reflect:
         if not options.protos and config_in(Path()) is None:

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._tools.cli.connection import WireCodec, connect, open_channel, with_target_hint
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema.reflection import ReflectionSource
+from orbit_net.compiler.frontend.raw import submessages
 from orbit_net.compiler.frontend.wire import delimited
-from orbit_net.compiler.images import by_name, imports_of, is_built_in
-from orbit_net.compiler.raw import submessages
+from orbit_net.compiler.sources.images import by_name, imports_of, is_built_in
 from orbit_net.errors import RpcError
 from orbit_net.status import Status
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._tools.cli.connection import ConnectionOptions
-    from orbit_net.compiler.inputs import Inputs
+    from orbit_net.compiler.sources.inputs import Inputs
 
 _STANDARD: Final = ("grpc.channelz.", "grpc.health.", "grpc.reflection.")
 """The services whose stubs are in :mod:`orbit_net.proto`."""

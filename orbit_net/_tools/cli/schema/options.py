@@ -89,6 +89,6 @@ def read_protosets(paths: Iterable[Path]) -> Iterable[bytes]:
 def read_protos(paths: Sequence[str], folders: Sequence[Path]) -> Sequence[bytes]:
     """Return the descriptors of ``.proto`` files and their imports. Raises CompileError."""
     from orbit_net.compiler.frontend import read_protos  # noqa: PLC0415
-    from orbit_net.compiler.inputs import find_inputs  # noqa: PLC0415 - the compiler takes long to load
+    from orbit_net.compiler.sources.inputs import find_inputs  # noqa: PLC0415 - the compiler takes long to load
 
     return read_protos(find_inputs(paths, folders))

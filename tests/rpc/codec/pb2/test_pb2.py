@@ -24,7 +24,7 @@ from orbit_net._rpc.codec.pb2.check import private_state
 from orbit_net._rpc.codec.runtime import write
 from orbit_net.codec import Codec, MessageCodec
 from orbit_net.compiler.frontend import read_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 from support.everything_google import google
 from support.google_classes import fill, scalar
 

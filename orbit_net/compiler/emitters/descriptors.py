@@ -6,16 +6,15 @@ import re
 from typing import TYPE_CHECKING
 
 from orbit_net._rpc.codec.pool import PROTOBUF_FILES
-
-from .comments import comments_by_name, docstring
-from .frontend.writer import serialize
-from .layout import LINE_LENGTH
+from orbit_net.compiler.emitters.comments import comments_by_name, docstring
+from orbit_net.compiler.emitters.layout import LINE_LENGTH
+from orbit_net.compiler.frontend.writer import serialize
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from .frontend.tree import File
-    from .model import Module
+    from orbit_net.compiler.emitters.model import Module
+    from orbit_net.compiler.frontend.tree import File
 
 __all__ = ["bytes_literals", "descriptors_argument", "descriptors_name", "descriptors_source"]
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .source import module_text, names_for
-from .stub import BLOCKING, stub_class
+from orbit_net.compiler.emitters.source import module_text, names_for
+from orbit_net.compiler.emitters.stub import BLOCKING, stub_class
 
 if TYPE_CHECKING:
-    from .model import Module
+    from orbit_net.compiler.emitters.model import Module
 
 __all__ = ["sync_name", "sync_source"]
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .comments import docstring
-from .layout import call
+from orbit_net.compiler.emitters.comments import docstring
+from orbit_net.compiler.emitters.layout import call
 
 if TYPE_CHECKING:
-    from .model import Method, Service
-    from .names import Names
+    from orbit_net.compiler.emitters.model import Method, Service
+    from orbit_net.compiler.emitters.names import Names
 
 __all__ = ["base_class"]
 

@@ -6,14 +6,13 @@ import textwrap
 from typing import TYPE_CHECKING
 
 from orbit_net._base.log.escape import printable
-
-from .frontend.locations import comments_of
-from .frontend.tree import Enum, Field, Message, Method, Service
+from orbit_net.compiler.frontend.locations import comments_of
+from orbit_net.compiler.frontend.tree import Enum, Field, Message, Method, Service
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from .frontend.tree import File, Node
+    from orbit_net.compiler.frontend.tree import File, Node
 
 __all__ = ["comments_by_name", "docstring", "full_comment", "main_comment"]
 

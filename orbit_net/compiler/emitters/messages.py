@@ -7,27 +7,27 @@ from collections import defaultdict
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final
 
-from .casing import pascal_case, snake_case
-from .comments import docstring, full_comment
-from .dependencies import embedded_imports, generated_extensions
-from .descriptors import descriptors_argument
-from .errors import CompileError
-from .fields import WRAPPERS, FieldWriter
-from .frontend.features import is_closed
-from .frontend.locations import mistake
-from .frontend.tree import Enum, Message
-from .layout import call, collection
-from .marker import MARK, PLAIN_PACKAGE
-from .members import field_names, value_names
-from .namespace import Namespace
-from .reserved_names import ENUM_ATTRIBUTES, FIELDS, free_name
-from .symbols import POOL_MODULE, children, declarations
+from orbit_net.compiler.emitters.comments import docstring, full_comment
+from orbit_net.compiler.emitters.dependencies import embedded_imports, generated_extensions
+from orbit_net.compiler.emitters.descriptors import descriptors_argument
+from orbit_net.compiler.emitters.fields import WRAPPERS, FieldWriter
+from orbit_net.compiler.emitters.layout import call, collection
+from orbit_net.compiler.emitters.namespace import Namespace
+from orbit_net.compiler.errors import CompileError
+from orbit_net.compiler.frontend.features import is_closed
+from orbit_net.compiler.frontend.locations import mistake
+from orbit_net.compiler.frontend.tree import Enum, Message
+from orbit_net.compiler.marker import MARK, PLAIN_PACKAGE
+from orbit_net.compiler.naming.casing import pascal_case, snake_case
+from orbit_net.compiler.naming.members import field_names, value_names
+from orbit_net.compiler.naming.reserved_names import ENUM_ATTRIBUTES, FIELDS, free_name
+from orbit_net.compiler.naming.symbols import POOL_MODULE, children, declarations
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-    from .frontend.tree import Field, File, Node
-    from .symbols import Symbols
+    from orbit_net.compiler.frontend.tree import Field, File, Node
+    from orbit_net.compiler.naming.symbols import Symbols
 
 __all__ = ["generate_messages"]
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from .frontend.defaults import single_precision
-from .frontend.features import feature, is_delimited, is_packable, is_packed
-from .frontend.tokens import string_value
-from .frontend.tree import INTEGER_RANGES, Enum, Label, Message, Type, camel_case
-from .layout import call, literal
+from orbit_net.compiler.emitters.layout import call, literal
+from orbit_net.compiler.frontend.defaults import single_precision
+from orbit_net.compiler.frontend.features import feature, is_delimited, is_packable, is_packed
+from orbit_net.compiler.frontend.tokens import string_value
+from orbit_net.compiler.frontend.tree import INTEGER_RANGES, Enum, Label, Message, Type, camel_case
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-    from .frontend.tree import Field
-    from .namespace import Namespace
-    from .symbols import Symbols
+    from orbit_net.compiler.emitters.namespace import Namespace
+    from orbit_net.compiler.frontend.tree import Field
+    from orbit_net.compiler.naming.symbols import Symbols
 
 __all__ = ["SCALARS", "WRAPPERS", "FieldWriter"]
 

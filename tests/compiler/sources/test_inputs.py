@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from orbit_net.compiler import CompileError, compile_protos
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 
 Make = Callable[..., None]
 

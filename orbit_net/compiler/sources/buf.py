@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from orbit_net._base.extras import install_command
-
-from .errors import CompileError, Mistake
+from orbit_net.compiler.errors import CompileError, Mistake
 
 __all__ = ["Module", "config_in", "modules_for"]
 

@@ -6,14 +6,14 @@ import builtins
 import keyword
 from typing import TYPE_CHECKING, Final
 
-from .names import relative_module
-from .reserved_names import free_name
-from .symbols import POOL_MODULE
+from orbit_net.compiler.emitters.names import relative_module
+from orbit_net.compiler.naming.reserved_names import free_name
+from orbit_net.compiler.naming.symbols import POOL_MODULE
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from .symbols import ClassName
+    from orbit_net.compiler.naming.symbols import ClassName
 
 __all__ = ["Namespace"]
 

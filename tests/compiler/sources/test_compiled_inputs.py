@@ -13,7 +13,7 @@ from orbit_net.compiler.frontend import read_files, read_protos
 from orbit_net.compiler.frontend.loader import Loader
 from orbit_net.compiler.frontend.wire import delimited
 from orbit_net.compiler.frontend.writer import serialize
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 from orbit_net.reflection import Reflection
 from orbit_net.server import Server
 
@@ -81,7 +81,7 @@ def test_invalid_descriptor_is_rejected_and_nothing_is_written(here, file, style
 
 @pytest.mark.slow
 def test_damaged_descriptor_set_gives_valid_python_or_a_compile_error(here):
-    here.add(PROTOS | {"protos/legacy": (Path(__file__).parent / "user/protos/legacy.proto").read_text("utf-8")})
+    here.add(PROTOS | {"protos/legacy": (Path(__file__).parents[1] / "user/protos/legacy.proto").read_text("utf-8")})
     Path("protos/legacy").rename("protos/legacy.proto")
     files = read_files(find_inputs(["protos"], []))
     whole = b"".join(delimited(1, serialize(file, source_info=False)) for file in files if not file.serialized)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from .comments import docstring
-from .layout import call
+from orbit_net.compiler.emitters.comments import docstring
+from orbit_net.compiler.emitters.layout import call
 
 if TYPE_CHECKING:
-    from .model import Method, Service
-    from .names import Names
+    from orbit_net.compiler.emitters.model import Method, Service
+    from orbit_net.compiler.emitters.names import Names
 
 __all__ = ["AWAITED", "BLOCKING", "Manner", "stub_class"]
 

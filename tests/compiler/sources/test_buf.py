@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net.compiler.inputs import find_inputs
+from orbit_net.compiler.sources.inputs import find_inputs
 from support.node_tools import node_tool
 
 PROTOS = {

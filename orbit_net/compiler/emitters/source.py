@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .base import base_class
-from .comments import docstring
-from .layout import collection
-from .names import Names
-from .stub import stub_class
+from orbit_net.compiler.emitters.base import base_class
+from orbit_net.compiler.emitters.comments import docstring
+from orbit_net.compiler.emitters.layout import collection
+from orbit_net.compiler.emitters.names import Names
+from orbit_net.compiler.emitters.stub import stub_class
 
 if TYPE_CHECKING:
-    from .model import Module
+    from orbit_net.compiler.emitters.model import Module
 
 __all__ = ["module_text", "names_for", "source"]
 
@@ -32,7 +32,7 @@ def names_for(module: Module, defined: list[str]) -> Names:
     """Return the names of a module of stubs that defines classes called ``defined``."""
     methods = [method for service in module.services for method in service.methods]
     names = Names(module.python_package, [*defined, *(method.name for method in methods)])
-    # After the classes and their methods, which have the first choice of names; see :mod:`~orbit_net.compiler.names`.
+    # After the classes and their methods, which have the first choice of names; see :mod:`~orbit_net.compiler.emitters.names`.
     names.add_messages(message for method in methods for message in (method.request, method.reply))
     return names
 

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import betterproto2
 
-from .casing import snake_case
-from .fallback import assign_names
-from .reserved_names import FIELDS, METHODS
+from orbit_net.compiler.naming.casing import snake_case
+from orbit_net.compiler.naming.fallback import assign_names
+from orbit_net.compiler.naming.reserved_names import FIELDS, METHODS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from .frontend.tree import Enum, EnumValue, Field, Message, Method, Node, Service
+    from orbit_net.compiler.frontend.tree import Enum, EnumValue, Field, Message, Method, Node, Service
 
 __all__ = ["field_names", "method_names", "usual_value_names", "value_names"]
 

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from . import buf
-from .common_protos import validation_rules
-from .errors import CompileError, Mistake
-from .frontend.file_names import check_name
-from .images import is_built_in, is_image, read_image
-from .orbit_protos import find_orbit_proto
-from .raw import SOURCE_CODE_INFO, without_field
+from orbit_net.compiler.errors import CompileError, Mistake
+from orbit_net.compiler.frontend.common_protos import validation_rules
+from orbit_net.compiler.frontend.file_names import check_name
+from orbit_net.compiler.frontend.orbit_protos import find_orbit_proto
+from orbit_net.compiler.frontend.raw import SOURCE_CODE_INFO, without_field
+from orbit_net.compiler.sources import buf
+from orbit_net.compiler.sources.images import is_built_in, is_image, read_image
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

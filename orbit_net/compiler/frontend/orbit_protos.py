@@ -15,7 +15,7 @@ from orbit_net._rpc.codec.pool import ORBIT_PACKAGES
 __all__ = ["ROOT_PACKAGE", "find_orbit_proto"]
 
 ROOT_PACKAGE: Final = "orbit_net.proto"
-_ROOT: Final = Path(__file__).parents[1] / "proto"
+_ROOT: Final = Path(__file__).parents[2] / "proto"
 
 
 def find_orbit_proto(name: str) -> Path | None:

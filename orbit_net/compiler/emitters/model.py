@@ -5,17 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from .casing import pascal_case
-from .comments import main_comment
-from .dependencies import closure
-from .fallback import assign_names
-from .members import method_names
+from orbit_net.compiler.emitters.comments import main_comment
+from orbit_net.compiler.emitters.dependencies import closure
+from orbit_net.compiler.naming.casing import pascal_case
+from orbit_net.compiler.naming.fallback import assign_names
+from orbit_net.compiler.naming.members import method_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
 
-    from .frontend import tree
-    from .symbols import ClassName, Symbols
+    from orbit_net.compiler.frontend import tree
+    from orbit_net.compiler.naming.symbols import ClassName, Symbols
 
 __all__ = ["Method", "Module", "Service", "modules"]
 

@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
-from .casing import pascal_case
-from .fallback import assign_names
-from .frontend.tree import Message
-from .members import field_names
-from .orbit_protos import ROOT_PACKAGE
+from orbit_net.compiler.frontend.orbit_protos import ROOT_PACKAGE
+from orbit_net.compiler.frontend.tree import Message
+from orbit_net.compiler.naming.casing import pascal_case
+from orbit_net.compiler.naming.fallback import assign_names
+from orbit_net.compiler.naming.members import field_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from .frontend.tree import Enum, File, Node
+    from orbit_net.compiler.frontend.tree import Enum, File, Node
 
 __all__ = ["POOL_MODULE", "ClassName", "Symbols", "children", "declarations", "local_name"]
 

@@ -27,10 +27,10 @@ from orbit_net.cli import main
 from orbit_net.client import Channel, Stub
 from orbit_net.codec import Codec
 from orbit_net.compiler import generate
-from orbit_net.compiler.casing import snake_case
 from orbit_net.compiler.frontend.descriptors import read_descriptor
-from orbit_net.compiler.members import field_names
-from orbit_net.compiler.reserved_names import FIELDS, METHODS
+from orbit_net.compiler.naming.casing import snake_case
+from orbit_net.compiler.naming.members import field_names
+from orbit_net.compiler.naming.reserved_names import FIELDS, METHODS
 from orbit_net.message import Message
 from orbit_net.server import Service
 

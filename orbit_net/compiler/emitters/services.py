@@ -5,15 +5,15 @@ from __future__ import annotations
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING
 
-from .descriptors import descriptors_name, descriptors_source
-from .source import source
-from .sync_stub import sync_name, sync_source
+from orbit_net.compiler.emitters.descriptors import descriptors_name, descriptors_source
+from orbit_net.compiler.emitters.source import source
+from orbit_net.compiler.emitters.sync_stub import sync_name, sync_source
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from .model import Module
-    from .symbols import Symbols
+    from orbit_net.compiler.emitters.model import Module
+    from orbit_net.compiler.naming.symbols import Symbols
 
 __all__ = ["generate_services", "module_names"]
 

@@ -6,11 +6,11 @@ import gzip
 import zlib
 from typing import TYPE_CHECKING, Final
 
-from .common_protos import find_common
-from .errors import CompileError, Mistake
-from .frontend.file_names import check_name, is_canonical
-from .frontend.well_known import well_known_file
-from .raw import packed_varints, submessages, without_field
+from orbit_net.compiler.errors import CompileError, Mistake
+from orbit_net.compiler.frontend.common_protos import find_common
+from orbit_net.compiler.frontend.file_names import check_name, is_canonical
+from orbit_net.compiler.frontend.raw import packed_varints, submessages, without_field
+from orbit_net.compiler.frontend.well_known import well_known_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .frontend.tree import Field, Message, Method
-from .symbols import declarations
+from orbit_net.compiler.frontend.tree import Field, Message, Method
+from orbit_net.compiler.naming.symbols import declarations
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-    from .frontend.tree import File
+    from orbit_net.compiler.frontend.tree import File
 
 __all__ = ["closure", "embedded_imports", "generated_extensions", "with_classes"]
 

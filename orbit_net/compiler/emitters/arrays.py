@@ -5,14 +5,14 @@ from __future__ import annotations
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
-from .errors import CompileError
-from .frontend.tree import Label, Message, Type
-from .symbols import declarations
+from orbit_net.compiler.errors import CompileError
+from orbit_net.compiler.frontend.tree import Label, Message, Type
+from orbit_net.compiler.naming.symbols import declarations
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from .frontend.tree import Field, File
+    from orbit_net.compiler.frontend.tree import Field, File
 
 __all__ = ["array_fields"]
 

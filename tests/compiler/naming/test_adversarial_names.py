@@ -137,7 +137,7 @@ def _public_names(text):
 
 @pytest.mark.parametrize("release", ["18dab76", "3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a"])
 def test_regenerating_the_protos_of_earlier_releases_changes_no_name(release, tmp_path):
-    with tarfile.open(Path(__file__).parents[1] / "releases" / f"generated-{release}.tar.gz") as archive:
+    with tarfile.open(Path(__file__).parents[2] / "releases" / f"generated-{release}.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     out = tmp_path / "generated"
     before = {path: _public_names(path.read_text("utf-8")) for path in (out / "shop").rglob("*.py")}

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .casing import identifier, pascal_case
-from .layout import LINE_LENGTH, collection
-from .reserved_names import free_name
+from orbit_net.compiler.emitters.layout import LINE_LENGTH, collection
+from orbit_net.compiler.naming.casing import identifier, pascal_case
+from orbit_net.compiler.naming.reserved_names import free_name
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from .symbols import ClassName
+    from orbit_net.compiler.naming.symbols import ClassName
 
 __all__ = ["Names", "relative_module"]
 

@@ -1,0 +1,1 @@
+"""Writes the Python source of messages, stubs, service bases and descriptors."""

@@ -1,0 +1,1 @@
+"""Chooses the Python name of each protobuf declaration, and keeps the names of a module from colliding."""

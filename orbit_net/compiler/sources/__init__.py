@@ -1,0 +1,1 @@
+"""Finds the ``.proto`` files and descriptor sets to compile: in folders, patterns and buf projects."""
