@@ -6,10 +6,9 @@ Needs the extra ``compiler``. The generated code needs only orbit_net itself.
 - :func:`load_protos` imports them from memory instead;
 - ``protoc-gen-orbit_net`` (:mod:`orbit_net.compiler.plugin`) generates them under protoc or buf.
 
-``inputs`` finds the files, and ``frontend`` turns them, or protoc's descriptors, into a tree of declarations. ``build``
-passes that to ``symbols`` (the class of each type), ``services`` (with ``model``, ``names``, ``stub``, ``base`` and
-``descriptors``) and ``messages`` (with ``members``, ``namespace`` and ``fields``). ``fallback`` resolves collisions of
-names, ``sharing`` keeps what other runs have generated, and ``output`` writes the result.
+``build`` runs the stages, each of which has a folder. ``sources`` finds the files, and ``frontend`` turns them, or
+protoc's descriptors, into a tree of declarations. ``naming`` gives each declaration its Python name, and ``emitters``
+writes the source. Then ``sharing`` keeps what other runs have generated, and ``output`` writes the result.
 """
 
 from orbit_net.compiler.build import compile_protos

@@ -18,7 +18,7 @@ OPENERS = {"connect_tcp", "connect_unix", "create_tcp_listener", "create_unix_li
     "core", ["_rpc/http2", "_rpc/codec", "_cluster/raft/core", "_cluster/transactions/core", "_cluster/keyspace/core"]
 )
 def test_sans_io_modules_use_no_io_clock_randomness_or_logging(core):
-    files = sorted((ROOT / core).glob("*.py"))
+    files = sorted((ROOT / core).rglob("*.py"))
     assert files
     for path in files:
         assert not {name.partition(".")[0] for name in imports_of(path)} & IMPURE, path

@@ -32,7 +32,7 @@ def names_for(module: Module, defined: list[str]) -> Names:
     """Return the names of a module of stubs that defines classes called ``defined``."""
     methods = [method for service in module.services for method in service.methods]
     names = Names(module.python_package, [*defined, *(method.name for method in methods)])
-    # After the classes and their methods, which have the first choice of names; see :mod:`~orbit_net.compiler.emitters.names`.
+    # After the classes and their methods, which have the first choice of names; see :mod:`.names`.
     names.add_messages(message for method in methods for message in (method.request, method.reply))
     return names
 

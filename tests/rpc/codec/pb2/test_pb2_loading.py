@@ -14,7 +14,7 @@ from orbit_net.codec import Codec
 for size in (100, 100_000):
     message = BytesValue(value=bytes(size))
     assert Codec().decode(Codec().encode(message, BytesValue), BytesValue) == message
-    print([one for one in ("codec", "pb2_dispatch", "compilation") if f"orbit_net._rpc.codec.{one}" in sys.modules][-1])
+    print([one for one in ("codec", "pb2.dispatch", "generators.compilation") if f"orbit_net._rpc.codec.{one}" in sys.modules][-1])
 assert "betterproto2" not in sys.modules
 """
 
@@ -26,9 +26,9 @@ assert "betterproto2" not in sys.modules
     ("implementation", "mode", "loaded"),
     [
         ("upb", "always", ["codec", "codec"]),
-        ("python", "off", ["pb2_dispatch", "pb2_dispatch"]),
-        ("python", "", ["pb2_dispatch", "compilation"]),
-        ("python", "always", ["compilation", "compilation"]),
+        ("python", "off", ["pb2.dispatch", "pb2.dispatch"]),
+        ("python", "", ["pb2.dispatch", "generators.compilation"]),
+        ("python", "always", ["generators.compilation", "generators.compilation"]),
     ],
 )
 def test_compiler_is_loaded_only_for_pure_protobuf_and_as_the_mode_specifies(monkeypatch, implementation, mode, loaded):
