@@ -250,7 +250,7 @@ def test_error_names_the_remedy(mistake, remedy):
 
 def test_message_class_in_place_of_an_instance_is_named():
     for codec in (Codec(), JsonCodec()):
-        with pytest.raises(TypeError, match="an instance of NodeIdProto, not the class NodeIdProto"):
+        with pytest.raises(TypeError, match=r"pass an instance, NodeIdProto\(\.\.\.\), and not the class"):
             codec.encode(NodeIdProto, NodeIdProto)
 
 

@@ -10,6 +10,7 @@ def distinct_names(expected: type, given: type) -> tuple[str, str]:
 
 def mismatch(expected: type, message: object) -> tuple[str, str]:
     """Describe the expected class and the value that is no instance of it, for a ``MessageTypeError``."""
+    wanted, given = distinct_names(expected, type(message))
     if isinstance(message, type):
-        return f"an instance of {expected.__name__}", f"the class {message.__name__}"
-    return distinct_names(expected, type(message))
+        given += f": pass an instance, {message.__name__}(...), and not the class"
+    return wanted, given
