@@ -17,6 +17,7 @@ from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.http2 import H2Connection
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.server.runner import HandlerRunner
+from orbit_net._rpc.server.web.dispatcher import Dispatcher
 from orbit_net._rpc.transport.fair_queue import LARGE, FairQueue, current_fair_queue
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net.client import Channel
@@ -480,7 +481,7 @@ async def test_one_byte_chunks_of_a_response_are_parsed_over_many_passes(work, m
 
 async def test_pipelined_requests_of_many_connections_are_parsed_a_few_per_pass(work, monkeypatch):
     request = b"GET /missing HTTP/1.1\r\nhost: test\r\nx-padding: %s\r\n\r\n" % (b"x" * 600)
-    work.charge(monkeypatch, h11.Connection, "next_event")
+    work.charge(monkeypatch, Dispatcher, "dispatch")  # follows both parsers of a head
     async with serving(work, web=True) as (_, tasks, connect):
         for peer in [await connect() for _ in range(30)]:
             tasks.start_soon(peer.send, request * 4)
