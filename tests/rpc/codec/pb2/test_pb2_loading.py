@@ -14,7 +14,8 @@ from orbit_net.codec import Codec
 for size in (100, 100_000):
     message = BytesValue(value=bytes(size))
     assert Codec().decode(Codec().encode(message, BytesValue), BytesValue) == message
-    print([one for one in ("codec", "pb2.dispatch", "generators.compilation") if f"orbit_net._rpc.codec.{one}" in sys.modules][-1])
+    stages = ("codec", "pb2.dispatch", "generators.compilation")
+    print([one for one in stages if f"orbit_net._rpc.codec.{one}" in sys.modules][-1])
 assert "betterproto2" not in sys.modules
 """
 
