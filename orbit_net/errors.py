@@ -41,8 +41,10 @@
     │  └─ TransactionRefused           an invalid request, rejected with a reason
     └─ InternalError                   a bug in orbit_net
 
-``retryable`` is true if the same operation may succeed later. Exceptions of anyio, ssl and the operating system never
-escape the package: they are the ``__cause__`` of one of these.
+``retryable`` is true if the same operation may succeed later. For an ``RpcError`` it follows only the status, so it is
+also true for a message above a size limit (RESOURCE_EXHAUSTED), which a retry does not cure.
+
+Exceptions of anyio, ssl and the operating system never escape the package: they are the ``__cause__`` of one of these.
 """
 
 from __future__ import annotations

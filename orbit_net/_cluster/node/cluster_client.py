@@ -280,7 +280,8 @@ def connect(
 ) -> ClusterClient:
     """Return a client that invokes the actors of a cluster. :func:`orbit_net.sync.connect` is the blocking form.
 
-    One reachable node is enough to reach every actor. Listing all of them saves a hop, and survives any failure.
+    One reachable node is enough to reach every actor. Listing all of them saves a hop, and lets the client use
+    another node when one fails. Invocations that were already sent to the failed node may still fail or time out.
     A node that has not joined the cluster rejects an invocation without executing it, and the client tries another.
 
     Args:

@@ -27,7 +27,9 @@ class FloodLimits:
 
     Args:
         resets: The burst of stream resets: received before we sent any DATA on the stream (CVE-2023-44487), or provoked
-            by the peer's errors (CVE-2025-8671). A reset at the call's deadline is not counted.
+            by the peer's errors (CVE-2025-8671). A client's reset of a call is not counted after ``reset_grace``, or
+            after half of the call's timeout unless that is very short. While the server lags, it also excuses a
+            bounded number of earlier resets of calls that have a timeout.
         resets_per_second: The sustained rate of those resets.
         control: The burst of PING, SETTINGS, PRIORITY and unknown frames (CVE-2019-9512, -9513, -9515).
         control_per_second: The sustained rate of those frames.

@@ -155,7 +155,8 @@ class Stored:
     horizons: Mapping[tuple[NodeId, int], int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        # A key that is only a coordinator stands for its log without an ID.
+        # A key of `horizons` is a tuple (coordinator, log_id). The deprecated form is the coordinator's NodeId alone.
+        # It is converted to (coordinator, 0), where 0 stands for a decision log that has no ID.
         given: Mapping[Any, int] = self.horizons
         if not all(isinstance(key, tuple) for key in given):
             warn_deprecated("Stored.horizons keyed by coordinator", "(coordinator, log_id)")
