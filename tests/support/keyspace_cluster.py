@@ -4,7 +4,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
 
+from orbit_net._cluster.directory.etcd.settings import LocalFirst
 from orbit_net.client import Channel
+from orbit_net.directory import EtcdClient
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId
 from orbit_net.raft import RaftConfig, RaftConsensus
@@ -66,6 +68,8 @@ class KeyspaceCluster:
         self._stack = stack
         self.wires, self.network = Wires(), MemoryNetwork(tasks)
         self.nodes = {}
+        self.own_connects = []
+        """The targets to which the clients of :meth:`own_client` have connected."""
 
     async def start(self, name, members=(), *, config=CONFIG, keyspace_config=None, storage=None, security=None):
         """Start one more node."""
@@ -86,6 +90,17 @@ class KeyspaceCluster:
         channel = await enter(Channel(f"{name}:1", connector=self.network.connector(f"{name}:1")))
         node = self.nodes[name] = KeyspaceNode(consensus, keyspace, etcd, server, channel)
         return node
+
+    def own_client(self, name, *, direct=True):
+        """Return the client that a node has of its key space; without ``direct``, one that only uses endpoints."""
+        endpoints = LocalFirst([f"{name}:1", *(f"{other}:1" for other in self.nodes if other != name)])
+        endpoints.member = self.nodes[name].etcd._route if direct else None
+
+        async def connect(target):
+            self.own_connects.append(target)
+            return await self.network.connect(target)
+
+        return EtcdClient(endpoints, connector=connect)
 
     def __getitem__(self, name):
         return self.nodes[name]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
@@ -9,6 +10,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._cluster.directory.call_channels import CallChannels
+from orbit_net._cluster.keyspace.commit_notice import COMMIT
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
 from orbit_net._cluster.raft.consensus import announce_commit, wait_until
@@ -21,6 +23,7 @@ from orbit_net.errors import (
     NotLeader,
     OutcomeUnknown,
     ProposalDropped,
+    RaftError,
     RpcError,
 )
 from orbit_net.proto.etcdserverpb import CompactionRequest
@@ -31,11 +34,13 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._base.validation import Timeout
+    from orbit_net._cluster.keyspace.commit_notice import CommitNotices
     from orbit_net._cluster.keyspace.core.commands import KeyspaceRequest
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net.client import Channel
+    from orbit_net.model import NodeId
     from orbit_net.proto.etcdserverpb import ResponseHeader
     from orbit_net.raft import RaftConsensus
 
@@ -58,23 +63,35 @@ class LeaderRoute(Openable):
     fails with UNAVAILABLE, as in etcd.
 
     No response has a revision that this node has not applied: clients read at that revision next, from the same node.
+
+    It is also the :class:`~orbit_net._cluster.directory.etcd.settings.OwnMember` of the node's own clients.
     """
 
     def __init__(
-        self, consensus: RaftConsensus, keyspace: Keyspace, members: MemberList, factory: ChannelFactory
+        self,
+        consensus: RaftConsensus,
+        keyspace: Keyspace,
+        members: MemberList,
+        factory: ChannelFactory,
+        notices: CommitNotices,
     ) -> None:
         self._keyspace = keyspace
         self._consensus = consensus
         self._members = members
         self._channels = CallChannels(factory)
+        self._notices = notices
+        self._metadata = {SENT_ON: str(consensus.node_id), COMMIT: "1"}
+        self._is_open = False
 
     async def open(self) -> Self:
         """Open the route. Connections are made on demand."""
         await self._channels.open()
+        self._is_open = True
         return self
 
     async def aclose(self) -> None:
         """Close the connections."""
+        self._is_open = False
         await self._channels.aclose()
 
     def channel(self, address: str) -> Channel:
@@ -126,8 +143,9 @@ class LeaderRoute(Openable):
     ) -> Answer:
         """Get the leader's response, and wait until this node has applied its revision."""
         answer = await self._route(here, there, None)
-        if _is_forwarded():
-            announce_commit(self._consensus)  # the member that has forwarded the request waits for it
+        # The member that has forwarded the request waits for the commit index.
+        if _is_forwarded() and not self._notices.attach():
+            announce_commit(self._consensus)
         revision = _header(answer).revision
         await self._wait(lambda: self._keyspace.revision >= revision)
         return answer
@@ -174,12 +192,16 @@ class LeaderRoute(Openable):
             raise GRPCError(*NO_LEADER) from error
         if leader == self._consensus.node_id:
             raise NotLeader(str(leader))
+        return await self._send(leader, there, deadline - anyio.current_time())
+
+    async def _send(
+        self, leader: NodeId, there: Callable[[Channel, CallOptions], Awaitable[Answer]], timeout: float
+    ) -> Answer:
+        """Send a request to ``leader`` once. Raises :class:`NotLeader` if it certainly was not executed."""
         address = self._members.address(leader)
         if address is None:
             raise GRPCError(Status.UNAVAILABLE, f"etcdserver: this member has no address for the leader {leader}")
-        options = CallOptions(
-            timeout=deadline - anyio.current_time(), metadata={SENT_ON: str(self._consensus.node_id)}, retry=False
-        )
+        options = CallOptions(timeout=timeout, metadata=self._metadata, retry=False)
         try:
             return await there(self.channel(address), options)
         except ConfigurationError as error:
@@ -194,6 +216,28 @@ class LeaderRoute(Openable):
             if error.status is Status.UNAVAILABLE and not text.startswith("etcdserver: "):
                 text = TIMED_OUT[1]  # the connection to the leader failed, not the client's own
             raise GRPCError(error.status, text, error.details) from error
+
+    # --- OwnMember -------------------------------------------------------------------------------
+
+    async def send_to_leader(
+        self, request: Callable[[Channel, CallOptions], Awaitable[Answer]], timeout: float
+    ) -> Answer:
+        """Send a request of this node to the leader, with the errors that its client would get from this member."""
+        leader = self._consensus.get_leader()
+        if leader is None or leader == self._consensus.node_id or not self._is_open:
+            raise NotLeader
+        try:
+            return await self._send(leader, request, min(timeout, self._consensus.config.limit(None)))
+        except GRPCError as error:
+            raise RpcError(error.status, error.message, error.details) from error
+
+    async def wait_applied(self, revision: int, timeout: float) -> bool:
+        """Wait until this member has applied a revision. Return False after ``timeout`` seconds, or if it stops."""
+        limit = min(timeout, self._consensus.config.limit(None))
+        if limit > 0:
+            with suppress(RaftError, OutcomeUnknown):
+                await self._wait(lambda: self._keyspace.revision >= revision, limit)
+        return self._keyspace.revision >= revision
 
     def __repr__(self) -> str:
         return f"<LeaderRoute of {self._consensus.node_id}, {self._channels!r}>"

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.members import Members
     from orbit_net.directory import ActorClaim, EtcdNodeResolver, NodeChange
     from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 
@@ -220,14 +221,18 @@ class JoinedDirectory:
         return f"<JoinedDirectory {self._resolver!r}, {self.trouble or 'joined'}>"
 
 
-def etcd_arguments(config: NodeConfig, address: str) -> dict[str, Any]:
-    """Return the arguments of a client of etcd, or of the key space on this node (``address``) and then its peers."""
+def etcd_arguments(config: NodeConfig, address: str, members: Members | None = None) -> dict[str, Any]:
+    """Return the arguments of a client of etcd, or of the key space on this node (``address``) and then its peers.
+
+    ``members`` are those of the running node, if the client is its own.
+    """
     settings, security = config.directory, config.security
     etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
     etcd = replace(etcd, channel=noticing_silence(etcd.channel, PeerKind.ETCD, config.transport))
     if settings.kind == "raft":
         others = [other for name, other in config.peers.items() if name != config.node.name]
         endpoints = LocalFirst((address, *others))
+        endpoints.member = None if members is None else members.own
         if security is not None:
             tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
     return {"endpoints": endpoints, "user": settings.user, "password": settings.password, "tls": tls, "settings": etcd}

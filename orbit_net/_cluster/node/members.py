@@ -9,6 +9,7 @@ from orbit_net.model import NodeId
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+    from orbit_net._cluster.directory.etcd.settings import OwnMember
     from orbit_net._cluster.node.config import NodeConfig
 
 
@@ -26,6 +27,8 @@ class Members:
         """Returns the addresses that the cluster has agreed on."""
         self.removal_objection: Callable[[NodeId], str | None] = lambda _: None
         """Returns why a member must not be removed, if it must not."""
+        self.own: OwnMember | None = None
+        """This node's member of the key space, if it has one."""
 
     def addresses(self) -> dict[NodeId, str]:
         """Return the nodes of the cluster, this one included, and their addresses."""

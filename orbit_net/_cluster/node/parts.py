@@ -65,7 +65,8 @@ def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeP
     """Create the components without opening them. Raises :class:`ConfigurationError`."""
     reach = ReachState()
     peers = [info_of(config, name, address) for name, address in config.peers.items()]
-    directory = _new_directory(config, peers, reach)
+    members = Members(config)
+    directory = _new_directory(config, peers, reach, members)
     if state_machine is not None and (config.directory.kind == "raft" or not config.has_raft):
         reason = (
             "directory.kind = 'raft' already uses it for the key space"
@@ -78,7 +79,7 @@ def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeP
         connect_timeout=config.transport.connect_timeout,
         channel=noticing_silence(ChannelSettings(), PeerKind.NODE, config.transport),
     )
-    members, store = Members(config), NodeStore(config)
+    store = NodeStore(config, members)
     actors = ActorNode(
         config.node_id, directory, settings=links, actors=config.actors, security=config.security, store=store.store
     )
@@ -96,14 +97,16 @@ def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInf
     return NodeInfo(NodeId(name, config.node.namespace), where.host, where.port, NodeCapabilities(tags=tags))
 
 
-def _new_directory(config: NodeConfig, peers: Iterable[NodeInfo], reach: ReachState) -> PeerDirectory | JoinedDirectory:
+def _new_directory(
+    config: NodeConfig, peers: Iterable[NodeInfo], reach: ReachState, members: Members
+) -> PeerDirectory | JoinedDirectory:
     if config.directory.kind == "static":
         return PeerDirectory(peers, config.node_id)
-    return JoinedDirectory(partial(_new_resolver, config, reach), config.listen)
+    return JoinedDirectory(partial(_new_resolver, config, reach, members), config.listen)
 
 
-def _new_resolver(config: NodeConfig, reach: ReachState, address: str) -> EtcdNodeResolver:
-    resolver = EtcdNodeResolver(namespace=config.node.namespace, **etcd_arguments(config, address))
+def _new_resolver(config: NodeConfig, reach: ReachState, members: Members, address: str) -> EtcdNodeResolver:
+    resolver = EtcdNodeResolver(namespace=config.node.namespace, **etcd_arguments(config, address, members))
     prefer_hosts(resolver, reach.preferred)
     return resolver
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.members import Members
     from orbit_net._cluster.state.backend import StoreBackend
 
 _FILE: Final = "state.db"
@@ -73,19 +74,25 @@ def _missing_store(config: NodeConfig) -> str:
     return "this node has none: set node.data to a folder, or state.postgres to the URL of a PostgreSQL database"
 
 
-def new_store(config: NodeConfig, address: Callable[[], Awaitable[str]] | None = None) -> BatchedStore:
+def new_store(
+    config: NodeConfig, address: Callable[[], Awaitable[str]] | None = None, members: Members | None = None
+) -> BatchedStore:
     """Return the configured store, not open yet. Raises :class:`ConfigurationError` if there is no durable one.
 
-    ``address`` returns where this node serves the key space; by default that is its configured address.
+    ``address`` returns where this node serves the key space; by default that is its configured address. ``members`` are
+    those of the running node, if the store is its own.
     """
-    return BatchedStore(_new_backend(config, address), config.state.timeout)
+    return BatchedStore(_new_backend(config, address, members), config.state.timeout)
 
 
-def _new_backend(config: NodeConfig, address: Callable[[], Awaitable[str]] | None) -> StoreBackend:
+def _new_backend(
+    config: NodeConfig, address: Callable[[], Awaitable[str]] | None, members: Members | None
+) -> StoreBackend:
     kind, settings = store_kind(config), config.state
 
     async def new_client() -> EtcdClient:
-        arguments = etcd_arguments(config, await address() if address else str(config.address(config.listen)))
+        own = await address() if address else str(config.address(config.listen))
+        arguments = etcd_arguments(config, own, members)
         etcd = replace(arguments.pop("settings"), timeout=settings.timeout, try_timeout=settings.timeout / 2)
         return EtcdClient(settings=etcd, **arguments)
 
@@ -112,13 +119,13 @@ def _new_backend(config: NodeConfig, address: Callable[[], Awaitable[str]] | Non
 class NodeStore:
     """The state store of a node. It creates no file and no connection until it is used."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: NodeConfig, members: Members) -> None:
         self.kind = store_kind(config)
         self._config = config
         self._address = ""
         self._listening = Signal()
         is_durable = self.kind not in (StoreKind.MEMORY, StoreKind.NONE)
-        self.database = new_store(config, self._wait_address) if is_durable else None
+        self.database = new_store(config, self._wait_address, members) if is_durable else None
         file = Path(config.folder or "", _FILE) if self.kind is StoreKind.SQLITE else None
         self.guard = None if self.database is None else StoreGuard(config, self.database, file)
         self.store = MemoryStore() if self.kind is StoreKind.MEMORY else self.guard

@@ -21,7 +21,7 @@ from orbit_net._base.validation import configuration, instance, invalid_argument
 from orbit_net._cluster.feature_settings import RaftConfig
 from orbit_net._cluster.raft.applier import restoring
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
-from orbit_net._cluster.raft.core.log import RaftLog
+from orbit_net._cluster.raft.core.log import EntryId, RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import HardState, Snapshot
 from orbit_net._cluster.raft.core.raft import RaftCore
@@ -568,3 +568,15 @@ async def wait_until(consensus: RaftConsensus, condition: Callable[[], bool], ti
 def announce_commit(consensus: RaftConsensus) -> None:
     """Have the leader send its commit index now, and not within two ticks."""
     consensus._started().announce_commit()  # noqa: SLF001
+
+
+def last_applied(consensus: RaftConsensus) -> EntryId | None:
+    """Return the last entry that a node has applied, and that is therefore committed; None if it is compacted."""
+    driver = consensus._started()  # noqa: SLF001
+    term = driver.core.log.term(driver.applied)
+    return None if term is None else EntryId(driver.applied, term)
+
+
+def learn_commit(consensus: RaftConsensus, index: int, term: int) -> None:
+    """Report to a follower that the entry with this index and term is committed. It must be true."""
+    consensus._started().learn_commit(EntryId(index, term))  # noqa: SLF001

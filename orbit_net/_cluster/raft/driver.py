@@ -16,6 +16,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
+from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._cluster.feature_settings import RaftConfig
+    from orbit_net._cluster.raft.core.log import EntryId
     from orbit_net._cluster.raft.core.membership import Membership
     from orbit_net._cluster.raft.core.messages import Message, Ready
     from orbit_net._cluster.raft.core.raft import RaftCore
@@ -86,6 +88,8 @@ class Driver:
         self._changed = changed
         self._messages: deque[Message] = deque()
         self._requests: deque[tuple[Callable[[], None], PendingRequest | None]] = deque()
+        self._committed: EntryId | None = None
+        """An entry that is known to be committed, until this node's log has committed it too."""
         self._tick_due = False
         self._turn_due = False
         self._refused = 0
@@ -195,6 +199,19 @@ class Driver:
         if self.is_leader:
             self.core.tell_commit()
 
+    def learn_commit(self, entry: EntryId) -> None:
+        """Commit up to an entry that the leader has reported as committed, as soon as the log has it."""
+        if self._committed is None or entry.index >= self._committed.index:
+            self._committed = entry
+            self._ask_turn()
+
+    def _commit_learned(self, entry: EntryId) -> None:
+        core = self.core
+        # A leader commits only by counting replicas, and the next term's leader sends its own commit index.
+        is_obsolete = core.role is not Role.FOLLOWER or entry.term != core.term or entry.index <= core.log.commit
+        if is_obsolete or commit_matching(core.log, entry):
+            self._committed = None
+
     def _enqueue(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> None:
         """Run ``action`` in the next turn, and pass its :class:`RaftError` or :class:`ConfigurationError` to
         ``waiter``.
@@ -295,6 +312,8 @@ class Driver:
             messages, self._messages = self._messages, deque()
             for message in messages:
                 self.core.step(message)
+            if self._committed is not None:
+                self._commit_learned(self._committed)
             self._run_requests()
             ticks, self._tick_due = self._tick_due, False
             if ticks:

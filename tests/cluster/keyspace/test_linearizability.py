@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.keyspace.forwarding import LeaderRoute
-from orbit_net.errors import RpcError
+from orbit_net.errors import NotLeader, RpcError
 from orbit_net.proto.etcdserverpb import (
     Compare,
     CompareCompareResult,
@@ -31,11 +31,30 @@ CONFIG = RaftConfig(election_timeout=(0.6, 1.2), heartbeat_interval=0.2, tick=0.
 KEYS = [b"a", b"b", b"c"]
 
 
+class OwnKv:
+    """The stub of a node's own requests: to the leader if possible, else to its member, and never repeated."""
+
+    def __init__(self, node):
+        self._node = node
+
+    def __getattr__(self, verb):
+        async def call(request):
+            def send(channel, options):
+                return getattr(KvStub(channel), verb)(request, **options)
+
+            try:
+                return await self._node.etcd._route.send_to_leader(send, 3.0)
+            except NotLeader:
+                return await send(self._node.channel, {})
+
+        return call
+
+
 class Client:
     """Writes, reads and swaps keys by one node, and notes what it was told; ``clock`` orders what all do."""
 
-    def __init__(self, node, random, clock, history):
-        self._kv = KvStub(node.channel)
+    def __init__(self, kv, random, clock, history):
+        self._kv = kv
         self._random, self._clock, self._history = random, clock, history
         self._seen = dict.fromkeys(KEYS)
 
@@ -114,8 +133,9 @@ async def history_of(seed, troubles=8):
                 watching.start_soon(listen_on, cluster[name], told[name])
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(trouble, cluster, random, troubles)
-                for name in "abcabc":
-                    client = Client(cluster[name], Random(random.random()), clock, history)
+                nodes = list(cluster.nodes.values())
+                for kv in [*(KvStub(node.channel) for node in nodes), *map(OwnKv, nodes)]:
+                    client = Client(kv, Random(random.random()), clock, history)
                     tasks.start_soon(client.work, 50)
             last = (
                 await KvStub(cluster["a"].channel, wait_for_ready=True).put(PutRequest(key=b"last"))

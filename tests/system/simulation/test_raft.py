@@ -12,7 +12,7 @@ from support.simulation.network import Conditions
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
-from support.simulation.raft.variant import Variant
+from support.simulation.raft.variant import NOTICES, Variant
 from support.simulation.runs import assert_deterministic
 from support.simulation.violation import InvariantViolation
 
@@ -27,6 +27,12 @@ def test_raft_invariants_hold_under_simulated_faults(seed):
     cluster = simulate(seed)
     assert cluster.ledger.highest > 20
     assert cluster.clients.answered > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_raft_invariants_hold_with_commit_notices(seed):
+    assert simulate(seed, variant=NOTICES).ledger.highest > 20
 
 
 @pytest.mark.slow

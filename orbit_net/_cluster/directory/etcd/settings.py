@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import (
@@ -18,6 +18,13 @@ from orbit_net._base.validation import (
     wholes,
 )
 from orbit_net.client import BackoffPolicy, ChannelSettings
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net.client import CallOptions, Channel
+
+Answer = TypeVar("Answer")
 
 
 @set_module("orbit_net.directory")
@@ -61,7 +68,24 @@ class EtcdSettings:
         instance("EtcdSettings.channel", self.channel, ChannelSettings, optional=False)
 
 
+class OwnMember(Protocol):
+    """The member of the key space in a client's own process. Calling it directly saves the gRPC call to it."""
+
+    async def send_to_leader(
+        self, request: Callable[[Channel, CallOptions], Awaitable[Answer]], timeout: float
+    ) -> Answer:
+        """Send a request to the leader once.
+
+        Raises :class:`NotLeader` if it certainly was not executed, because no other member is known to be the leader,
+        or that member is unreachable or has stepped down. After any other error the request may have been executed.
+        """
+
+    async def wait_applied(self, revision: int, timeout: float) -> bool:
+        """Wait until the member has applied a revision, and return whether it did so within ``timeout`` seconds."""
+
+
 class LocalFirst(tuple[str, ...]):
     """Endpoints of which the first is the node's own. A client returns to it after a failover."""
 
-    __slots__ = ()
+    member: OwnMember | None = None
+    """The member behind the first endpoint, if it is in this process."""

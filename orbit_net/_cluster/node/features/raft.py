@@ -120,6 +120,7 @@ class RaftFeature(Feature):
             return not is_needed or operators.is_operator(peer)
 
         server = KeyspaceServer(self.raft, keys, addresses=dict(parts.members.peers), transport=parts.config.transport)
+        parts.members.own = server._route  # noqa: SLF001 - not public
         server._guard.restrict(state.root, may_access_state)  # noqa: SLF001 - not public
         if parts.config.directory.protected:
             server._guard.protection = _new_protection(parts, keys, operators)  # noqa: SLF001 - not public

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_net._base.public import set_module
 from orbit_net.errors import InternalError
@@ -33,6 +33,21 @@ def match_entries(log: RaftLog, request: AppendEntriesRequest) -> dict[str, Any]
     last = prev + len(entries)
     log.commit_to(min(request.leader_commit, last))
     return {"success": True, "last_log_index": log.last_index, "match": last}
+
+
+class EntryId(NamedTuple):
+    """The index and the term of an entry, which identify it and all entries before it (§5.3)."""
+
+    index: int  # type: ignore[assignment]
+    term: int
+
+
+def commit_matching(log: RaftLog, committed: EntryId) -> bool:
+    """Commit a follower's log up to an entry that is known to be committed, and return whether it has that entry."""
+    if log.term(committed.index) != committed.term:
+        return False
+    log.commit_to(committed.index)
+    return True
 
 
 def install(log: RaftLog, snapshot: Snapshot) -> dict[str, Any]:

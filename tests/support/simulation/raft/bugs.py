@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.raft import consensus
+from orbit_net._cluster.raft import consensus, driver
 from orbit_net._cluster.raft.applier import Applier
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core import quorum
@@ -26,6 +26,7 @@ from support.simulation.raft.variant import (
     LEARNERS,
     LEASES,
     LOSSES,
+    NOTICES,
     PAUSES,
     REMOVALS,
     RIVALS,
@@ -104,6 +105,13 @@ BUGS = {
     ),
     "the previous entry is not compared": Bug(
         core, "match_entries", "log.term(prev) != request.prev_log_term", "prev > log.last_index", RIVALS
+    ),
+    "a commit notice is not compared with the log": Bug(
+        driver,
+        "commit_matching",
+        "log.term(committed.index) != committed.term",
+        "committed.index > log.last_index",
+        NOTICES,
     ),
     "an old request removes entries": Bug(RaftLog, "accept", " or self.term(entry.index) == entry.term", ""),
     "more is acknowledged than a request proves": Bug(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from orbit_net._cluster.raft.consensus import last_applied, learn_commit
 from orbit_net.errors import OrbitError, ProposalDropped
 from orbit_net.raft import HeartBeat, Membership, encode_command
 
@@ -65,6 +66,18 @@ class RaftFaults:
         leader, member = self._cluster.leader(), self._member()
         if leader is not None:
             leader.host.call(leader.consensus.unreachable, member.name)
+
+    def notify_commit(self):
+        """Report a leader's last applied entry to all nodes, late and across partitions, as a response may."""
+        leader = self._cluster.leader()
+        entry = None if leader is None else last_applied(leader.consensus)
+
+        def deliver(member):
+            if member.core is not None:
+                member.host.call(learn_commit, member.consensus, *entry)
+
+        for member in self._cluster.members.values() if entry else ():
+            self._cluster.world.after(self._random.choice([0.0, 0.05, 2.0]) * self._random.random(), deliver, member)
 
     # --- disks -----------------------------------------------------------------------------------
 

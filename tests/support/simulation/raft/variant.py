@@ -100,6 +100,12 @@ RIVALS = Variant(
     config=replace(_CONFIG, snapshot_threshold=5, core=replace(_CONFIG.core, check_quorum=False, pre_vote=False)),
 )
 """Leaders that are cut off go on, and have to give up what they wrote."""
+NOTICES = replace(
+    RIVALS,
+    trouble=0.05,
+    troubles=("cut_leader", "slow_disk", "lose_packets", "crash", "transfer", *["notify_commit"] * 50),
+)
+"""Followers learn of commits outside Raft's messages, while their logs differ from the leader's."""
 LOSSES = Variant(spares=0, trouble=0.5, troubles=("lose_disk", "lose_disk", "cut_leader", "split", "crash"))
 """Disks are lost or damaged, one after the other."""
 CRASHES = Variant(

@@ -1,0 +1,84 @@
+"""Commit notices: the leader's response to a forwarded request reports which Raft entry is committed.
+
+A follower responds only after it has applied the request, so it needs the new commit index immediately. Sending that
+through Raft costs a message to each follower and a response from each, which doubles the messages of a write. So the
+follower asks for it in the metadata of its request, and the leader puts it into the trailers::
+
+    orbit-commit: <cluster ID of the response header>:<term>:<index>
+
+The follower commits up to that index once its own log has an entry of that term there. By the Log Matching property
+(Raft paper, §5.3), its log then equals the leader's up to the index. A notice that is lost or ignored costs only time,
+because the leader also sends its commit index within two ticks. A leader of 0.5.0 ignores the request for a notice and
+sends the index through Raft immediately, as every leader does for a follower that requests none.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.raft.consensus import last_applied, learn_commit
+from orbit_net.server import current_call
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net.client import OutgoingCall
+    from orbit_net.raft import RaftConsensus
+
+COMMIT: Final = "orbit-commit"
+"""The metadata key that requests a notice, and the key of the notice in the trailers."""
+
+
+class CommitNotices:
+    """Sends commit notices on the leader, and receives them on a follower."""
+
+    def __init__(self, consensus: RaftConsensus, members: MemberList) -> None:
+        self._consensus = consensus
+        self._members = members
+
+    def attach(self) -> bool:
+        """Put a notice into the trailers of the current call, if it requests one. Return whether that was done."""
+        call = current_call()
+        notice = self._notice() if COMMIT in call.metadata else None
+        if notice is None:
+            return False
+        call.trailing_metadata = [*call.trailing_metadata.items(), (COMMIT, notice)]
+        return True
+
+    def _notice(self) -> str | None:
+        entry = last_applied(self._consensus)
+        return None if entry is None else f"{self._cluster_id()}:{entry.term}:{entry.index}"
+
+    async def receive(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
+        """Pass the notice of a response to Raft. This is the interceptor of the channels to the leader."""
+        call.on_end(partial(self._ended, call))
+        await proceed(call)
+
+    def _ended(self, call: OutgoingCall, status: Status, _message: str | None) -> None:
+        trailers = call.trailing_metadata
+        notice = trailers.get(COMMIT) if status is Status.OK and trailers is not None else None
+        if notice is None or not self._is_from_leader(call):
+            return
+        try:
+            cluster_id, term, index = map(int, str(notice).split(":"))
+        except ValueError:
+            return
+        # A node of another cluster may have taken over the leader's address.
+        if cluster_id == self._cluster_id():
+            learn_commit(self._consensus, index, term)
+
+    def _is_from_leader(self, call: OutgoingCall) -> bool:
+        """Authenticate the server as Raft's own connections do: a false notice could commit an uncommitted entry."""
+        security, leader = self._consensus.recognition.security, self._consensus.get_leader()
+        if leader is None or call.peer is None:
+            return False
+        return security is None or security.accepts(call.peer, leader)
+
+    def _cluster_id(self) -> int:
+        return self._members.header(0).cluster_id
+
+    def __repr__(self) -> str:
+        return f"<CommitNotices of {self._consensus.node_id}>"
