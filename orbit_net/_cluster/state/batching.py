@@ -143,7 +143,10 @@ class BatchedStore(Openable):
 
     async def commit(self, writes: Commit) -> Sequence[int]:
         """Apply all writes or none, and return the versions."""
-        if len(writes) > MAX_WRITES or sum(len(write.data or b"") for write in writes) > MAX_COMMIT_BYTES:
+        size = 0
+        for write in writes:
+            size += len(write.data or b"")
+        if len(writes) > MAX_WRITES or size > MAX_COMMIT_BYTES:
             raise CommitFailed(f"a commit may have at most {MAX_WRITES} actors and {MAX_COMMIT_BYTES} bytes")
         versions: Sequence[int] = await self._submit(self._commits, writes)
         return versions

@@ -35,7 +35,10 @@ _EQUAL_MOD, _LESS_VALUE, _MOD_REVISION = b"\x10\x02", b"\x08\x02\x10\x03", b"\x3
 
 
 def _field(number: int, value: bytes) -> bytes:
-    return b"%c%b%b" % (number << 3 | 2, write(len(value)), value)
+    size = len(value)
+    if size < 128:  # its varint is one byte
+        return b"%c%c%b" % (number << 3 | 2, size, value)
+    return b"%c%b%b" % (number << 3 | 2, write(size), value)
 
 
 # --- the fields of a TxnRequest, which is their concatenation ------------------------------------

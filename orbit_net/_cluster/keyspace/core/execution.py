@@ -213,4 +213,6 @@ def holds(versions: MvccStore, compare: Compare) -> bool:
     wanted = getattr(compare, field)
     if wanted is None:  # an omitted zero value
         wanted = b"" if field == "value" else 0
+    if len(pairs) == 1:  # each save of an actor has two such comparisons, on each node
+        return result(getattr(pairs[0], field), wanted)
     return all(result(getattr(pair, field), wanted) for pair in pairs)

@@ -96,16 +96,20 @@ def _written(operations: list[RequestOp]) -> tuple[set[bytes], _Deleted]:
     order: deleting what an earlier nested transaction put, and a deletion without an upper bound.
     """
     deleted = _Deleted()
-    deletions = [one.request_delete_range for one in operations if one.request_delete_range is not None]
-    deleted.add((one.key, one.range_end or one.key + b"\0") for one in deletions)
     written: set[bytes] = set()
+    if not operations:
+        return written, deleted
+    deletions = [one.request_delete_range for one in operations if one.request_delete_range is not None]
+    if deletions:
+        deleted.add((one.key, one.range_end or one.key + b"\0") for one in deletions)
     for inner in [one.request_txn for one in operations if one.request_txn is not None]:
         halves = [_written(inner.success), _written(inner.failure)]
         either = halves[0][0] | halves[1][0]
         _check_new(either, written, deleted)
         written |= either
         for _, gone in halves:
-            deleted.add(gone.ranges)
+            if gone.ranges:
+                deleted.add(gone.ranges)
     for put in [one.request_put for one in operations if one.request_put is not None]:
         _check_new((put.key,), written, deleted)
         written.add(put.key)
@@ -113,8 +117,9 @@ def _written(operations: list[RequestOp]) -> tuple[set[bytes], _Deleted]:
 
 
 def _check_new(keys: Iterable[bytes], written: set[bytes], deleted: _Deleted) -> None:
-    if any(key in written or key in deleted for key in keys):
-        raise GRPCError(*DUPLICATE_KEY)
+    for key in keys:
+        if key in written or (deleted.ranges and key in deleted):
+            raise GRPCError(*DUPLICATE_KEY)
 
 
 def operations_of(request: TxnRequest) -> Iterator[RequestOp]:
