@@ -28,8 +28,15 @@ def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
     ``allow_nan`` accepts ``NaN`` and the infinities, which Raft logs and snapshots of format 1 may contain.
     """
     text = text if isinstance(text, str) else str(text, "utf-8")
+    decoder = _LENIENT if allow_nan else _DECODER
     try:
-        value = _scanned(text, _LENIENT if allow_nan else _DECODER)
+        # decode() skips whitespace with two regular expressions, which takes as long as parsing a short text.
+        try:
+            value, end = decoder.scan_once(text, 0)
+        except StopIteration:  # leading whitespace, or invalid
+            value, end = None, 0
+        if end == 0 or (end < len(text) and text[end:].strip(_SPACE)):
+            value = decoder.decode(text)
     except RecursionError:
         raise ValueError(TOO_DEEP) from None
     if len(text) > DEPTH:
@@ -37,17 +44,13 @@ def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
     return value
 
 
-def _scanned(text: str, decoder: Any) -> Any:
-    # decode() skips whitespace with two regular expressions, which takes as long as parsing a short text.
-    try:
-        value, end = decoder.scan_once(text, 0)
-    except StopIteration:  # leading whitespace, or invalid
-        return decoder.decode(text)
-    return value if end == len(text) or not text[end:].strip(_SPACE) else decoder.decode(text)
-
-
 def write_json(value: Any) -> str:
     """Return compact JSON. Raises :class:`TypeError` or :class:`ValueError` if JSON cannot represent the value."""
+    # The commonest results of actors, for which setting up the encoder is all the work.
+    if value is None:
+        return "null"
+    if type(value) is int:
+        return f"{value}"
     try:
         text = "".join(_encode(value, 0))
     except RecursionError:  # also for circular references

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.observe import (
@@ -19,12 +20,15 @@ from orbit_net.observe import (
     StoreChecked,
 )
 from orbit_net.telemetry.instruments import counter, gauge, histogram
+from orbit_net.telemetry.registry import COUNTING
 
 if TYPE_CHECKING:
-    from orbit_net.observe import Event
-    from orbit_net.telemetry.registry import Tallies
+    from collections.abc import Callable
 
-__all__ = ["INSTRUMENTS", "KINDS", "count_actor"]
+    from orbit_net.observe import Event
+    from orbit_net.telemetry.registry import Labels, Tallies
+
+__all__ = ["INSTRUMENTS", "KINDS", "count_actor", "duration_counter"]
 
 _TYPE: Final = ("orbit.actor",)
 
@@ -88,6 +92,19 @@ KINDS: Final = (
     *(ActorActivated, ActorDeactivated, InvocationEnded, InvocationRefused, InvocationRerouted, InvocationRetried),
     *(NodeChanged, NodeChecked, OwnerChanged, ReminderFired, SaveEnded, StoreChecked),
 )
+
+
+def duration_counter(tallies: Tallies) -> Callable[[type[Event], Labels, float], None]:
+    """Return the function that counts an invocation or a save like :func:`count_actor`, but without its event."""
+    cells = {InvocationEnded: tallies.histograms(_INVOCATION), SaveEnded: tallies.histograms(_SAVES)}
+
+    def count(kind: type[Event], labels: Labels, seconds: float) -> None:
+        cell = cells[kind][labels]
+        with COUNTING:
+            cell.counts[bisect_left(cell.bounds, seconds)] += 1
+            cell.total += seconds
+
+    return count
 
 
 def count_actor(event: Event, tallies: Tallies) -> None:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
 from orbit_net._base.fork import reset_in_child
-from orbit_net._base.observe.observation import observe_calls
+from orbit_net._base.observe.observation import observe_calls, observe_or_count
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
 from orbit_net.observe import TransactionPhase, observe
@@ -102,7 +102,11 @@ class Metrics:
                     partial(balancing_metrics.count_balancing, tallies=tallies, names=self._names),
                     *balancing_metrics.KINDS,
                 ),
-                observe(partial(actor_metrics.count_actor, tallies=tallies), *actor_metrics.KINDS),
+                observe_or_count(
+                    partial(actor_metrics.count_actor, tallies=tallies),
+                    actor_metrics.duration_counter(tallies),
+                    *actor_metrics.KINDS,
+                ),
                 observe(self._transactions.count, TransactionPhase),
                 observe(partial(raft_metrics.count_raft, tallies=tallies), *raft_metrics.KINDS),
             ]

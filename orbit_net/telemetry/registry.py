@@ -98,6 +98,10 @@ class Tallies:
         with COUNTING:
             self._histograms[instrument][labels].record(value)
 
+    def histograms(self, instrument: Instrument) -> Cells[Histogram]:
+        """Return the cells of a histogram, for code that records too often to look them up. Hold ``COUNTING``."""
+        return self._histograms[instrument]
+
     def forget_gauges(self) -> None:
         """Drop all gauges, which would go stale once observation stops."""
         for instrument, numbers in self._numbers.items():

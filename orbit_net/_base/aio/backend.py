@@ -313,11 +313,15 @@ def current_backend() -> EventLoop:
 
 
 class LoneSignal:
-    """A :class:`~orbit_net._base.aio.tasks.Signal` for a single waiter, at a third of the time and memory."""
+    """A :class:`~orbit_net._base.aio.tasks.Signal` for a single waiter, at a third of the time and memory.
 
-    __slots__ = ("_wakeup",)
+    A waiter that knows its event loop passes that loop's ``new_wakeup``, which saves finding it for each wait.
+    """
 
-    def __init__(self) -> None:
+    __slots__ = ("_new_wakeup", "_wakeup")
+
+    def __init__(self, new_wakeup: Callable[[], Wakeup] | None = None) -> None:
+        self._new_wakeup = new_wakeup
         self._wakeup: Wakeup | None = None
 
     def set(self) -> None:
@@ -329,7 +333,8 @@ class LoneSignal:
 
     def wait(self) -> Awaitable[object]:
         """Wait for the next :meth:`set`. Check the condition again afterwards."""
-        wakeup = self._wakeup = current_backend().new_wakeup()
+        new_wakeup = self._new_wakeup or current_backend().new_wakeup
+        wakeup = self._wakeup = new_wakeup()
         return wakeup.wait()
 
 

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 
     from orbit_net._base.observe.call_record import CallRecord
 
+    Counter = Callable[[type[Event], tuple[str, ...], float], None]
+    """Takes the class, the labels and the seconds of an event that was not created."""
+
 
 _open: list[Observation] = []
 _call_observations: list[CallObservation] = []
@@ -57,7 +60,20 @@ def observe(observer: Observer, *kinds: type[Event]) -> Observation:
     for kind in given[1:]:
         if not (isinstance(kind, type) and issubclass(kind, Event)):
             raise invalid_argument("a kind", kind, "a class of events, such as orbit_net.observe.CallEnded")
-    observation = Observation(observer, kinds or (Event,))
+    return _subscribe(Observation(observer, kinds or (Event,)))
+
+
+def observe_or_count(observer: Observer, counter: Counter, *kinds: type[Event]) -> Observation:
+    """Subscribe metrics. While a topic has no other kind of subscriber, its frequent events go to ``counter`` instead.
+
+    Creating the four events of an actor's invocation would take a fifth of a local call.
+    """
+    observation = Observation(observer, kinds)
+    observation._counter = counter  # noqa: SLF001 - not public
+    return _subscribe(observation)
+
+
+def _subscribe(observation: Observation) -> Observation:
     with _changing:
         _open.append(observation)
         _publish()
@@ -96,12 +112,13 @@ def _publish() -> None:
 class Observation:
     """A subscription to events. It lasts until :meth:`close` or the end of its ``with`` block."""
 
-    __slots__ = ("_failing", "closed", "kinds", "observer")
+    __slots__ = ("_counter", "_failing", "closed", "kinds", "observer")
 
     def __init__(self, observer: Observer, kinds: tuple[type[Event], ...]) -> None:
         self.kinds = kinds
         self.observer = observer
         self.closed = False
+        self._counter: Counter | None = None
         self._failing = LogRateLimiter(OUTAGE)
 
     @property
@@ -120,6 +137,7 @@ class Observation:
         """Unsubscribe the observer. It gets no further events, not even for calls in progress. Idempotent."""
         self.closed = True
         self.observer = _ignore  # open connections still reference this subscription
+        self._counter = None
         with _changing:
             if self in _open:
                 _open.remove(self)
@@ -165,12 +183,13 @@ class CallObservation:
 class Observers(dict[type[Event], tuple[Observation, ...]]):
     """An :class:`Audience`: maps each event class to its subscriptions, computed on first use."""
 
-    __slots__ = ("_observations",)
+    __slots__ = ("_observations", "only_counts")
 
     def __init__(self, observations: tuple[Observation, ...]) -> None:
         # Never empty, so that an audience is truthy.
         super().__init__({Event: observations})
         self._observations = observations
+        self.only_counts = all(one._counter is not None for one in observations)  # noqa: SLF001
 
     def __missing__(self, kind: type[Event]) -> tuple[Observation, ...]:
         found = self[kind] = tuple(one for one in self._observations if issubclass(kind, one.kinds))
@@ -183,6 +202,12 @@ class Observers(dict[type[Event], tuple[Observation, ...]]):
                 observation.observer(event)
             except BaseException as error:  # noqa: BLE001 - user code
                 observation.failed(event, error)
+
+    def count(self, kind: type[Event], labels: tuple[str, ...], seconds: float) -> None:
+        """Pass the labels and the seconds of an event to the counters that are still subscribed."""
+        for observation in self._observations:
+            if (counter := observation._counter) is not None:  # noqa: SLF001
+                counter(kind, labels, seconds)
 
     def __repr__(self) -> str:
         return f"<Observers: {len(self._observations)}>"

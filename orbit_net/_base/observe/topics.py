@@ -12,11 +12,17 @@ if TYPE_CHECKING:
 class Audience(Protocol):
     """An immutable snapshot of a topic's subscribers, so that an operation's start and end reach the same ones."""
 
+    only_counts: bool
+    """Whether :meth:`count` may replace the events of an operation, because all subscribers are metrics."""
+
     def __getitem__(self, kind: type[Any], /) -> Sequence[object]:
         """Return the subscribers of an event class. If there are none, the event need not be created."""
 
     def tell(self, event: Any) -> None:
         """Emit an :class:`~orbit_net.observe.Event` to its subscribers."""
+
+    def count(self, kind: type[Any], labels: tuple[str, ...], seconds: float) -> None:
+        """Record what the metrics would take from an event of this class. Only if :attr:`only_counts` is true."""
 
 
 class CallAudience(Protocol):

@@ -13,6 +13,7 @@ import anyio
 from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.closing import working_task
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.observe.actors import InvocationEnded
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecycle
 from orbit_net._cluster.actors.chain import calling, comes_back, free
@@ -65,6 +66,10 @@ class Phase(Enum):
     GONE = "gone"
 
 
+_ALIVE: Final = Phase.ALIVE
+"""For the code that runs in each turn: on Python 3.11, reading a member of an enum costs as much as a call."""
+
+
 class Activation:
     """Runs one turn (method invocation) at a time, in mailbox order.
 
@@ -95,6 +100,7 @@ class Activation:
         "_scope",
         "_settings",
         "_work",
+        "_work_class",
         "actor_type",
         "claim",
         "clock",
@@ -127,6 +133,7 @@ class Activation:
         self._settings = settings
         self.clock = current_backend().clock
         self._pacer = current_pacer()
+        self._work_class = Work if claim is None else LeasedWork
         self._quarantine = quarantine
         self._current: Work | None = None
         self._has_waited = False
@@ -137,7 +144,7 @@ class Activation:
         self._scope: anyio.CancelScope | None = None
         """Around ``on_activate``, then around all turns until one is cancelled: a scope per turn would be slow."""
         self._cancel_result = INTERRUPTED
-        self._work = LoneSignal()
+        self._work = LoneSignal(current_backend().new_wakeup)
         self._group: TaskGroup | None = None
         self._interleaved: dict[anyio.CancelScope, InvocationFailure | None] = {}
         """The scope of each re-entrant turn, and its result if it was cancelled."""
@@ -181,16 +188,15 @@ class Activation:
             return
         if isinstance(turn.reply_to, Received):
             turn.reply_to.keeper = self
-        if self.phase is Phase.LOST:
+        if self.phase is _ALIVE:
+            self.mailbox.turns.append(turn)
+            self._work.set()
+        elif self.phase is Phase.LOST:
             turn.reply_to.answer(Failure(_LEASE))
-            return
-        # A closing actor saves its state in on_deactivate. A turn that ran now could lose its effect, so it goes to the
-        # next activation, on this node or another.
-        if self.phase is not Phase.ALIVE:
+        else:
+            # A closing actor saves its state in on_deactivate. A turn that ran now could lose its effect, so it goes to
+            # the next activation, on this node or another.
             self.late.append(turn)
-            return
-        self.mailbox.turns.append(turn)
-        self._work.set()
 
     def wake(self) -> None:
         """Make the actor's task check its runner for a turn again."""
@@ -442,7 +448,7 @@ class Activation:
                     idle_since = None
             elif runner.is_locked:
                 await self._work.wait()
-            elif self.phase is not Phase.ALIVE:
+            elif self.phase is not _ALIVE:
                 return
             else:
                 self.quiet_since = now if idle_since is None else idle_since
@@ -472,7 +478,8 @@ class Activation:
         self._running[self] = turn.invocation.method, now
         self._current = work
         result: InvocationResult | Failure | None = None
-        report = None if observed.actors is None else _report(turn)
+        audience = observed.actors
+        report = None if audience is None or audience.only_counts else _report(turn)
         try:
             result = await work
         except BaseException:
@@ -482,13 +489,17 @@ class Activation:
             self._running.pop(self, None)
             self._current = None
             _record(turn, work, ticket)
-            if self._has_cost_lease(work, method):
+            if work.blocked and self._has_cost_lease(work, method):
                 runner.back_off(work.blocked)
                 result = _BLOCKED if result is INTERRUPTED else result
             if result is not None:
                 turn.reply_to.answer(result)
+            outcome = "value" if isinstance(result, InvocationValue) else "failure"
             if report is not None:
-                report.end("value" if isinstance(result, InvocationValue) else "failure")
+                report.end(outcome)
+            elif audience is not None:
+                labels = "server", self.reference.addressable_type, turn.invocation.method, outcome
+                audience.count(InvocationEnded, labels, self.clock() - now)
 
     async def _prepare(self, turn: Turn, loading: Awaitable[Failure | InvocationFailure | None]) -> bool:
         """Wait for the state that a turn needs, and return whether the turn should still run."""
@@ -565,7 +576,7 @@ class Activation:
             await self._pacer.wait(f"{self.actor_type.name}.{name}", self.clock(), inf, Lane.STARTED)
 
     async def _run_hook(self, name: str, hook: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        work = self._timed(name, hook())
+        work = self._work_class(hook(), self._pacer, f"{self.actor_type.name}.{name}")
         try:
             result: Result = await work
         finally:
@@ -575,15 +586,12 @@ class Activation:
     def _admit(self, turn: Turn, method: str, run: Callable[[Turn], Coroutine[Any, Any, Any]]) -> Work | None:
         """Return the work of a turn, or None if the limit of its method sheds it. A nested call is never limited."""
         steps = run(turn)
-        work = self._timed(method, steps)
+        work = self._work_class(steps, self._pacer, f"{self.actor_type.name}.{method}")
         is_limited = self._pacer.running_limits and turn.timeout < inf and turn.calling_actor is None
         if is_limited and not work.admit(turn.timeout, turn.source):
             steps.close()
             return None
         return work
-
-    def _timed(self, method: str, call: Coroutine[Any, Any, Any]) -> Work:
-        return (Work if self.claim is None else LeasedWork)(call, self._pacer, f"{self.actor_type.name}.{method}")
 
     def _has_cost_lease(self, work: Work, method: str) -> bool:
         """If work that has ended has cost the lease, back its method off and return True."""

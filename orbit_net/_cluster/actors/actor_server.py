@@ -404,10 +404,10 @@ class ActorServer(Openable):
         limit = self.settings.max_mailbox
         if activation.size >= limit:
             activation.sweep()
-        if activation.size >= limit:
-            reason = f"the mailbox of {reference} is full ({activation.size} invocations, actors.max_mailbox)"
-            _refuse(invocation, reply_to, Failure(reason, full=True))
-            return
+            if activation.size >= limit:
+                reason = f"the mailbox of {reference} is full ({activation.size} invocations, actors.max_mailbox)"
+                _refuse(invocation, reply_to, Failure(reason, full=True))
+                return
         activation.add(Turn(invocation, reply_to, None, False, activation.clock()))
 
     def _activate(

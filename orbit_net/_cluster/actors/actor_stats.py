@@ -123,8 +123,13 @@ def emit_reroute(invocation: Invocation, node: NodeId, target: NodeId) -> None:
 
 def emit_save(reference: AddressableReference, actors: int, seconds: float, outcome: str) -> None:
     """Emit the outcome of a commit to the state store."""
-    if observed.actors is not None:
-        observed.actors.tell(SaveEnded(reference, actors, seconds, outcome))
+    audience = observed.actors
+    if audience is None:
+        return
+    if audience.only_counts:
+        audience.count(SaveEnded, (reference.addressable_type, outcome), seconds)
+    else:
+        audience.tell(SaveEnded(reference, actors, seconds, outcome))
 
 
 def emit_reminder(

@@ -51,6 +51,13 @@ retries are not rejected by rule 5. A trail may be shared by callers that use th
 Each hop thus keeps the order of the hop before it, for any number of moves. Lines and trails exist only while they have
 invocations, and briefly after a rejection. They are separate for each actor, so a slow lookup or peer delays no other.
 
+Calls without a line
+--------------------
+
+An invocation of a local actor is usually alone in its line and succeeds, so it is sent without one. Its line and its
+place are created as soon as they matter: when a second invocation of that actor starts, or when the first has another
+outcome than a result. They then have the state that they would have had from the start.
+
 Leaving a detour
 ----------------
 
@@ -98,11 +105,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import anyio
 
 from orbit_net._cluster.actors.reply_to import LINK_FULL, LOST
-from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._cluster.model.message import DurableInvocation, new_invocation
 from orbit_net.model import Failure, InvocationFailure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator
+    from inspect import Signature
     from typing import TypeAlias
 
     from orbit_net._cluster.actors.link import NodeLink
@@ -386,6 +394,20 @@ class PlacedInvocation(DurableInvocation):
     """An invocation whose sender manages its ``place``, to repeat it there or to keep it out of the actor's line."""
 
     place: Place | None = field(default=None, compare=False, repr=False)
+
+
+_set_header: Final = vars(DurableInvocation)["header"].__set__
+_set_place: Final = vars(PlacedInvocation)["place"].__set__
+
+
+def placed_invocation(
+    reference: AddressableReference, method: str, arguments: str, signature: Signature | None, header: str, place: Place
+) -> PlacedInvocation:
+    """Return a new invocation with these fields, in half the time of the class's constructor."""
+    made = new_invocation(PlacedInvocation, reference, method, arguments, signature)
+    _set_header(made, header)
+    _set_place(made, place)
+    return made
 
 
 # --- a forwarding node -------------------------------------------------------------------------------

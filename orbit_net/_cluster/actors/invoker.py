@@ -18,7 +18,7 @@ from orbit_net._cluster.actors.actor_stats import emit_retry
 from orbit_net._cluster.actors.call_order import Line, Place, PlacedInvocation, is_interruption
 from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
 from orbit_net._cluster.actors.failure import error_of
-from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, oversize
+from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, LocalInvocation, oversize
 from orbit_net._cluster.actors.reply_to import (
     ABORTED,
     BLOCKED,
@@ -49,7 +49,7 @@ from orbit_net.errors import (
     SaveInDoubt,
     TransactionAborted,
 )
-from orbit_net.model import Failure, InvocationFailure, InvocationValue, Message, RoutedUnicast, Unicast
+from orbit_net.model import Failure, InvocationFailure, InvocationValue, RoutedUnicast, Unicast
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
@@ -98,7 +98,7 @@ class Invoker:
         here: Callable[[Invocation, ReplyTo, bool], None],
         deadlocks: DeadlockDetector,
     ) -> None:
-        self.node_id = node_id
+        self.node_id = self._own_id = node_id
         self.directory = directory
         self.settings = settings
         self._links = links
@@ -113,6 +113,8 @@ class Invoker:
         """One event per caller: leaving a shared asyncio event takes time proportional to its waiters."""
         self._local_pending: dict[AwaitedInvocation, None] = {}  # an ordered set
         self._lines: dict[Hashable, Line] = {}
+        self._alone: dict[AddressableReference, LocalInvocation] = {}
+        """The invocations of local actors that have no line yet. An actor is in here or in ``_lines``, never both."""
 
     def start(self) -> None:
         """Start accepting invocations."""
@@ -129,7 +131,7 @@ class Invoker:
 
     def close(self) -> None:
         """Fail the invocations that wait for a local actor. Does not wait."""
-        for pending in list(self._local_pending):
+        for pending in [*self._local_pending, *self._alone.values()]:
             pending.undelivered(ConnectionLost("the node has stopped"))
 
     def release_lines(self, node: NodeId) -> None:
@@ -143,22 +145,94 @@ class Invoker:
         self, invocation: Invocation, *, timeout: float | None, idempotent: bool, via: Sequence[NodeId]
     ) -> str:
         """Return the result as JSON; see :meth:`ActorNode.invoke`."""
+        timers, reference = self._links.timers, invocation.reference
         if self._running:
-            self._links.timers.check_home("a node or cluster client")
+            timers.check_home("a node or cluster client")
         refusal = oversize(invocation, self.settings.max_message)
         if refusal is not None:
             raise refusal
-        now = self._links.timers.now()
-        until = _sooner(now + (self.settings.timeout if timeout is None else timeout), inherited_deadline.get())
+        now = timers.now()
+        until = now + (self.settings.timeout if timeout is None else timeout)
+        if (inherited := inherited_deadline.get()) is not None:
+            until = min(until, inherited)
         caller, wait = calling.get(), None
         if caller is not None:
             _check_chain(invocation, caller, self.reentrant)
-            wait = self._deadlocks.add(caller, invocation.reference, now)
-        began = now
+            wait = self._deadlocks.add(caller, reference, now)
+        place = kept = invocation.place if type(invocation) is PlacedInvocation else None
+        try:
+            is_new = kept is None or kept.line is None
+            route = self._route_if_alone(invocation) if is_new and not via and now < until else None
+            if route is None:
+                place = kept or Place()
+                if is_new:
+                    place.enter(self._line_of(invocation, via))
+            else:
+                # Most local calls end here, without ever needing a line: see "Calls without a line" in call_order.
+                alone = self._alone[reference] = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
+                alone.timer = timers.add(until, alone)
+                try:
+                    self._here(invocation, alone, True)
+                    await alone.event.wait()
+                except BaseException:
+                    place = self._place_of(alone)
+                    self._finish(place)
+                    raise
+                result = alone.content
+                limit = self.settings.max_message
+                if alone.place is None and type(result) is InvocationValue and len(result.value) <= limit:
+                    del self._alone[reference]
+                    timers.cancel(alone.timer)
+                    return result.value
+                place = self._place_of(alone)
+            return await self._deliver(place, invocation, until, idempotent, via, caller, now)
+        finally:
+            if kept is None and place is not None:
+                place.leave()
+            if caller is not None:
+                if wait is not None:
+                    self._deadlocks.remove(wait)
+                caller.queued = (caller.queued or 0.0) + self._time_in_queue(invocation, now)
+
+    def _route_if_alone(self, invocation: Invocation) -> Route | None:
+        """Return the route of an invocation of a local actor, if it would be the only one in the actor's line."""
+        reference = invocation.reference
+        if not self._running or reference in self._alone or (self._lines and reference in self._lines):
+            return None
+        if (self.reentrant or invocation.method in _OF_THE_RUNTIME) and self._overtakes(invocation):
+            return None
+        route = self._cached_route(reference, (), 0)
+        return route if route is not None and route[1] is None else None
+
+    def _place_of(self, alone: LocalInvocation) -> Place:
+        """Return the place of an invocation that was sent without a line. If it has none yet, create both."""
+        if alone.place is not None:
+            return alone.place
+        invocation = alone.invocation
+        reference = invocation.reference
+        del self._alone[reference]
+        line = self._lines[reference] = Line(self._lines, reference)
         kept = invocation.place if type(invocation) is PlacedInvocation else None
-        place = kept or Place()
-        if place.line is None:
-            place.enter(self._line_of(invocation, via))
+        place = alone.place = kept or Place()
+        place.enter(line)
+        place.mark_sent(line, alone.route)
+        place.pending = alone
+        self._local_pending[alone] = None
+        if alone.has_returned:
+            place.line_up()
+        return place
+
+    async def _deliver(
+        self,
+        place: Place,
+        invocation: Invocation,
+        until: float,
+        idempotent: bool,
+        via: Sequence[NodeId],
+        caller: WaitChain | None,
+        now: float,
+    ) -> str:
+        """Make attempts until one is final. If ``place`` has a pending one, that is the first, and has ended."""
         attempts, lost_nodes, blocked, may_have_run = 0, 0, 0, False
         refused_in = 0.0  # seconds that the last overload rejection took
         last: OrbitError | None = None
@@ -167,10 +241,15 @@ class Invoker:
             while True:
                 # An attempt that times out has an unknown outcome. If less time is left than the last rejection took,
                 # fail now with the certainty that nothing ran.
-                self._check(invocation, until, last, now + refused_in, may_have_run=may_have_run)
+                if (pending := place.pending) is None:
+                    self._check(invocation, until, last, now + refused_in, may_have_run=may_have_run)
                 asked = now
                 try:
-                    pending = await self._attempt(place, invocation, until, idempotent, via, caller, now)
+                    if pending is None:
+                        pending = await self._attempt(place, invocation, until, idempotent, via, caller, now)
+                    else:
+                        self._finish(place)
+                        self._note_outcome(place, invocation.reference, pending)
                 except NodeNotFound as error:
                     # The owner left between the two lookups. That is normal once or twice; more often, the directory is
                     # inconsistent.
@@ -214,12 +293,6 @@ class Invoker:
                 now = anyio.current_time()
         finally:
             last = outcome = None  # break the reference cycle through the error's traceback
-            if kept is None:
-                place.leave()
-            if wait is not None:
-                self._deadlocks.remove(wait)
-            if caller is not None:
-                caller.queued = (caller.queued or 0.0) + self._time_in_queue(invocation, began)
 
     def _time_in_queue(self, invocation: Invocation, began: float) -> float:
         """Return how long a nested call, which ends now, has waited behind other calls.
@@ -238,14 +311,20 @@ class Invoker:
 
     def _line_of(self, invocation: Invocation, via: Sequence[NodeId]) -> Line:
         """Return the line of an invocation's actor, or one of its own if it is meant to overtake others."""
-        reference, method = invocation.reference, invocation.method
-        if method in _OF_THE_RUNTIME or (self.reentrant and (reference.addressable_type, method) in self.reentrant):
+        if self._overtakes(invocation):
             return Line()
+        reference = invocation.reference
+        if not via and (alone := self._alone.get(reference)) is not None:
+            self._place_of(alone)
         key = (reference, *via) if via else reference
         line = self._lines.get(key)
         if line is None:
             line = self._lines[key] = Line(self._lines, key)
         return line
+
+    def _overtakes(self, invocation: Invocation) -> bool:
+        method = invocation.method
+        return method in _OF_THE_RUNTIME or (invocation.reference.addressable_type, method) in self.reentrant
 
     async def _pause(
         self, place: Place, invocation: Invocation, attempts: int, until: float, reason: OrbitError
@@ -319,7 +398,13 @@ class Invoker:
             await pending.event.wait()
         finally:
             self._finish(place)
-        value = pending.content
+        self._note_outcome(place, reference, pending)
+        return pending
+
+    def _note_outcome(self, place: Place, reference: AddressableReference, pending: AwaitedInvocation) -> None:
+        """Record what an attempt that has ended shows about its route, and limit the size of a local result."""
+        line, value = place.line, pending.content
+        assert line is not None
         if isinstance(value, InvocationValue):
             is_local = place.route[1] is None and pending.source is None
             is_detour = not is_local and self._learn_host(reference, place.route, pending.source)
@@ -336,7 +421,6 @@ class Invoker:
             self._note_rejection(place.route, value)
             if isinstance(value, Failure) and value.description.endswith(UNDRAINED):
                 line.release()
-        return pending
 
     async def _send_in_order(
         self,
@@ -399,8 +483,7 @@ class Invoker:
         place.mark_sent(line, route)
         if link is None:
             timers = self._links.timers
-            pending = AwaitedInvocation(Message(0, invocation), timers.new_wakeup(), idempotent=False, until=until)
-            pending.caller = caller
+            pending = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
             pending.timer = timers.add(until, pending)
             pending.place = place
             place.pending = pending
@@ -438,7 +521,9 @@ class Invoker:
         owner = self.directory.cached_owner(reference)
         if owner is None:
             return None
-        if owner == self.node_id and not via:
+        # Most directories return the same object each time, and comparing two IDs takes as long as the lookup.
+        if (owner is self._own_id or owner == self.node_id) and not via:
+            self._own_id = owner
             return owner, None
         link = self._links.get(via[0] if via else owner)
         # A retry resolves the address again, since the node may have restarted elsewhere.
@@ -483,10 +568,6 @@ class Invoker:
         with anyio.CancelScope(deadline=until):
             return await ask(about)
         raise OrbitTimeout(f"the actor directory lookup of {about} timed out")
-
-
-def _sooner(deadline: float, inherited: float | None) -> float:
-    return deadline if inherited is None else min(deadline, inherited)
 
 
 def _check_chain(invocation: Invocation, caller: WaitChain, reentrant: Collection[tuple[str, str]]) -> None:

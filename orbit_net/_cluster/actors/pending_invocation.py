@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._base.aio.backend import Wakeup
-    from orbit_net._cluster.actors.call_order import Place
+    from orbit_net._cluster.actors.call_order import Place, Route
     from orbit_net._cluster.actors.chain import WaitChain
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net.errors import OrbitError
@@ -42,10 +42,14 @@ def size_of(content: Content) -> int:
 
 def oversize(content: Content, limit: int) -> ConfigurationError | None:
     """Return the error for a request that exceeds the message limit, or None. Local calls have the same limit."""
-    key = content.reference.key if isinstance(content, Invocation) else None
-    if isinstance(key, StringKey) and len(key.key) > MAX_KEY:
-        return ConfigurationError(f"the key of an actor has {len(key.key)} characters; at most {MAX_KEY} are allowed")
-    size = size_of(content)
+    size = _OVERHEAD
+    if isinstance(content, Invocation):
+        key = content.reference.key
+        if isinstance(key, StringKey) and len(key.key) > MAX_KEY:
+            return ConfigurationError(
+                f"the key of an actor has {len(key.key)} characters; at most {MAX_KEY} are allowed"
+            )
+        size += len(content.arguments)
     if size <= limit:
         return None
     return ConfigurationError(f"the invocation cannot be sent: {size} bytes exceed max_message ({limit})")
@@ -193,6 +197,31 @@ class AwaitedInvocation(PendingInvocation):
     def _end(self) -> None:
         self.over = True
         self.event.set()
+
+
+class LocalInvocation(AwaitedInvocation):
+    """A request for an actor of this node. No link carries it, so it has no message and no size.
+
+    ``has_returned`` records that it would have returned to its place, if it has none yet.
+    """
+
+    __slots__ = ("has_returned", "invocation", "route")
+
+    def __init__(
+        self, invocation: Invocation, route: Route, event: Wakeup, until: float, caller: WaitChain | None
+    ) -> None:
+        self.invocation = invocation
+        self.route = route
+        self.event = event
+        self.until = until
+        self.caller = caller
+        self.place = self.content = self.source = self.error = None
+        self.over = self.repeated = self.has_returned = False
+        self.reached = True
+
+    def _return_to_place(self) -> None:
+        self.has_returned = True
+        super()._return_to_place()
 
 
 class RelayedInvocation(PendingInvocation):

@@ -9,6 +9,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.actors.actor_type import MethodParameters
+from orbit_net._cluster.model.message import new_invocation
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import Invocation
 
@@ -92,7 +93,7 @@ class ActorRef:
 
     def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> Awaitable[str]:
         return self._node.invoke(
-            Invocation(self.reference, method, arguments_text(method, given), signature=signature),
+            new_invocation(Invocation, self.reference, method, arguments_text(method, given), signature),
             timeout=self.timeout,
             idempotent=method in self.idempotent,
             via=self.via,

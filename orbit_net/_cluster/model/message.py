@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net.errors import ConfigurationError
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.model.node import NodeId
     from orbit_net._cluster.model.reference import AddressableReference
 
+Kind = TypeVar("Kind", bound="Invocation")
 
 _INT64 = 1 << 63
 
@@ -93,6 +94,35 @@ class Invocation:
             raise ConfigurationError(f"{len(self.declined)} nodes declined the invocation; the limit is {MAX_DECLINED}")
         if not self.method:
             raise ConfigurationError(f"the invocation of {self.reference} needs a method that is not empty")
+
+
+# A frozen dataclass sets each field through ``object.__setattr__``, which takes twice as long as these setters.
+_set_reference, _set_method, _set_arguments, _set_signature = (
+    vars(Invocation)[name].__set__ for name in ("reference", "method", "arguments", "signature")
+)
+_set_reason, _set_callers, _set_declined, _set_wrapped, _set_context = (
+    vars(Invocation)[name].__set__ for name in ("reason", "callers", "declined", "wrapped", "context")
+)
+_NEW: Final = InvocationReason.INVOCATION
+
+
+def new_invocation(
+    kind: type[Kind], reference: AddressableReference, method: str, arguments: str, signature: Signature | None
+) -> Kind:
+    """Return ``kind(reference, method, arguments, signature=signature)``, but with no field of a subclass set."""
+    made = object.__new__(kind)
+    _set_reference(made, reference)
+    _set_method(made, method)
+    _set_arguments(made, arguments)
+    _set_signature(made, signature)
+    _set_reason(made, _NEW)
+    _set_callers(made, ())
+    _set_declined(made, ())
+    _set_wrapped(made, False)
+    _set_context(made, ())
+    if not method:
+        made.__post_init__()  # raises
+    return made
 
 
 RELEASE: Final = "_orbit_release"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._cluster.actors.call_order import Line, Place, PlacedInvocation
+from orbit_net._cluster.actors.call_order import Line, Place, placed_invocation
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
@@ -17,7 +17,7 @@ from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
 from orbit_net._cluster.actors.reply_to import BLOCKED, SETTLED, STALE
-from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._cluster.model.message import DurableInvocation, new_invocation
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import (
     ConfigurationError,
@@ -108,7 +108,7 @@ class DurableRef(ActorRef):
             if caller.header.key and not self._key:
                 late = caller.derived_header(reference, method)
         if not self._definition.stateful or (method in self.idempotent and not self._key):
-            invocation = Invocation(reference, method, arguments, signature=signature)
+            invocation = new_invocation(Invocation, reference, method, arguments, signature)
             if tagged:
                 invocation = DurableInvocation.of(invocation, Header(tags=tagged).text())
             idempotent = method in self.idempotent
@@ -134,9 +134,7 @@ class DurableRef(ActorRef):
         place = Place()  # kept between the attempts, so that later calls do not overtake a repetition
         try:
             while True:
-                invocation = PlacedInvocation(
-                    self.reference, method, arguments, signature=signature, header=header.text(), place=place
-                )
+                invocation = placed_invocation(self.reference, method, arguments, signature, header.text(), place)
                 try:
                     return await node.invoke(invocation, timeout=timeout, via=self.via)
                 except OrbitError as error:
@@ -170,9 +168,7 @@ class DurableRef(ActorRef):
         # A line of its own: the node's earlier calls of the actor may be waiting for this transaction's lock.
         place = Place()
         place.enter(Line())
-        invocation = PlacedInvocation(
-            reference, method, arguments, signature=signature, header=header.text(), place=place
-        )
+        invocation = placed_invocation(reference, method, arguments, signature, header.text(), place)
         transaction.calls += 1
         try:
             response = await self._node.invoke(invocation, timeout=self.timeout, via=self.via)

@@ -76,7 +76,7 @@ BUGS = {
         Activation, "run", 'await self._shutdown_step("the release", partial(release, self.reference))', "pass"
     ),
     "a closing actor takes further turns": Bug(
-        Activation, "add", "if self.phase is not Phase.ALIVE:", "if False:", seed=16
+        Activation, "add", "if self.phase is _ALIVE:", "if self.phase is not Phase.LOST:", seed=16
     ),
     "what came for a closing actor is forgotten": Bug(
         ActorServer, "_run_activation", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=2
