@@ -8,6 +8,7 @@ import pytest
 
 from orbit_net._cluster.keyspace import commit_notice
 from orbit_net._cluster.raft.driver import Driver
+from orbit_net._cluster.state.backend import Rejected
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
 from orbit_net._cluster.state.store import Write
@@ -22,6 +23,7 @@ from orbit_net.proto.etcdserverpb import (
     WatchRequest,
 )
 from orbit_net.proto.etcdserverpb.services import KvStub, WatchStub
+from orbit_net.raft import RaftCore
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
@@ -37,10 +39,10 @@ LOCAL = RangeRequest(key=b"k", serializable=True)
 @asynccontextmanager
 async def follower(*, direct=True, **options):
     """Yield a cluster whose leader is ``a``, and the connected client of ``b``."""
-    async with virtual_time(), keyspace_cluster("abc", **options) as cluster:
+    async with keyspace_cluster("abc", **options) as cluster, virtual_time():
         async with cluster.own_client("b", direct=direct) as client:
             await client.range(b"k")
-            await anyio.sleep(1.01)
+            await anyio.sleep(1)
             yield cluster, client
 
 
@@ -49,7 +51,13 @@ def as_in_0_5(monkeypatch):
     monkeypatch.setattr(commit_notice.CommitNotices, "attach", lambda self: False)
 
 
+def stop_ticks(monkeypatch):
+    """Stop the heartbeats, and the commit index that follows within two ticks."""
+    monkeypatch.setattr(RaftCore, "tick", lambda *_: None)
+
+
 def count_raft_messages(monkeypatch):
+    stop_ticks(monkeypatch)
     messages, receive = [], Driver.receive
     monkeypatch.setattr(Driver, "receive", lambda self, message: (messages.append(message), receive(self, message)))
     return messages
@@ -93,6 +101,7 @@ async def test_own_write_stays_readable_when_the_node_is_cut_off_immediately():
 async def test_response_that_overtakes_its_entry_waits_only_for_the_entry(monkeypatch):
     async with follower() as (cluster, client), anyio.create_task_group() as tasks:
         held, done = [], anyio.Event()
+        stop_ticks(monkeypatch)
 
         async def write():
             await client.transact(PUT)
@@ -217,6 +226,20 @@ async def test_rejection_by_the_leader_reaches_the_caller_unchanged():
             Status.NOT_FOUND,
             "etcdserver: requested lease not found",
         )
+
+
+@pytest.mark.slow
+async def test_commit_that_cannot_be_encoded_fails_no_other_of_its_batch():
+    async with follower() as (cluster, _):
+
+        async def new_client():
+            return cluster.own_client("b")
+
+        backend = EtcdBackend("the key space", StateKeys("/orbit", "x"), new_client)
+        async with BatchedStore(backend, 10.0) as store:
+            await store.prepare()
+            with pytest.raises(Rejected):  # the store then halves the batch
+                await backend.write([[Write("valid", 0, 1, b"{}")], [Write("\ud800", 0, 1, b"{}")]])
 
 
 # --- commit notices ------------------------------------------------------------------------------

@@ -98,7 +98,7 @@ BUGS = {
     "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=2),
     "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:", seed=5),
     "a repeated invocation is called not carried out": Bug(
-        Invoker, "invoke", "may_have_run = may_have_run or pending.may_have_run", "pass"
+        Invoker, "_deliver", "may_have_run = may_have_run or pending.may_have_run", "pass"
     ),
     # --- chains and deadlines that travel
     "the chain does not travel": Bug(Invoker, "_send", "callers=chain_of(caller)", "callers=()"),
