@@ -8,6 +8,7 @@ from __future__ import annotations
 import operator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -92,6 +93,11 @@ class Steps:
             self.throw(GeneratorExit)
             raise RuntimeError("coroutine ignored GeneratorExit")
 
-    def __getattr__(self, name: str) -> Any:
-        """Return the coroutine's ``cr_frame``, ``cr_await`` and the like, which debuggers follow."""
-        return getattr(self.work, name)
+    # The coroutine's attributes, which debuggers follow. A __getattr__ would slow down reading any other attribute.
+    __name__ = property(attrgetter("work.__name__"))
+    cr_await = property(attrgetter("work.cr_await"))
+    cr_code = property(attrgetter("work.cr_code"))
+    cr_frame = property(attrgetter("work.cr_frame"))
+    cr_origin = property(attrgetter("work.cr_origin"))
+    cr_running = property(attrgetter("work.cr_running"))
+    cr_suspended = property(attrgetter("work.cr_suspended"))
