@@ -59,7 +59,7 @@ class Steps:
         self._run = run
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        return self  # it has a generator's methods
+        return self  # type: ignore[return-value]  # it has the methods of a generator that an await uses
 
     def send(self, value: Any = None) -> Any:
         """Resume the coroutine for one step."""
