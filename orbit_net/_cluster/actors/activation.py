@@ -16,6 +16,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.actors import InvocationEnded
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecycle
+from orbit_net._cluster.actors.admission import BACKED_OFF, Admission, record
 from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
@@ -23,10 +24,7 @@ from orbit_net._cluster.actors.leased_work import LeasedWork
 from orbit_net._cluster.actors.mailbox import OVERLOADED, Mailbox
 from orbit_net._cluster.actors.reply_to import BLOCKED, LOST
 from orbit_net._cluster.actors.runner import INTERRUPTED
-from orbit_net._cluster.model.message import REMIND
 from orbit_net._rpc.overload.pacer import current_pacer
-from orbit_net._rpc.overload.start_queue import Lane
-from orbit_net._rpc.overload.work import Work
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
@@ -41,6 +39,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.runner import Runner
     from orbit_net._cluster.actors.settings import ActorSettings
     from orbit_net._rpc.overload.start_queue import Ticket
+    from orbit_net._rpc.overload.work import Work
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, InvocationResult
 
@@ -50,7 +49,6 @@ _log = logging.getLogger("orbit_net.messaging")
 
 _LEASE: Final = "the node lost its lease before the method started"
 _BLOCKED: Final = InvocationFailure(BLOCKED, LOST)
-_BACKED_OFF: Final = Failure("the method is backed off, because it has blocked the event loop of its node", full=True)
 
 
 class Phase(Enum):
@@ -86,21 +84,18 @@ class Activation:
 
     __slots__ = (
         "_actor",
+        "_admission",
         "_cancel_result",
         "_current",
         "_group",
-        "_has_waited",
         "_interleaved",
         "_life",
-        "_pacer",
-        "_quarantine",
         "_reported",
         "_runner",
         "_running",
         "_scope",
         "_settings",
         "_work",
-        "_work_class",
         "actor_type",
         "claim",
         "clock",
@@ -132,11 +127,8 @@ class Activation:
         self.late: list[Turn] = []
         self._settings = settings
         self.clock = current_backend().clock
-        self._pacer = current_pacer()
-        self._work_class = Work if claim is None else LeasedWork
-        self._quarantine = quarantine
+        self._admission = Admission(reference, actor_type.name, quarantine, is_leased=claim is not None)
         self._current: Work | None = None
-        self._has_waited = False
         """Whether the next turn has passed the pacer already, for ``on_activate``."""
         self._life = anyio.CancelScope()
         self._running = running
@@ -280,7 +272,7 @@ class Activation:
                     self._emit_lifecycle(begins=True)
                     await self._serve()
                     if hasattr(self._actor, "on_deactivate"):
-                        await self._pace_hook("on_deactivate")
+                        await self._admission.wait_for_hook("on_deactivate", self.clock())
                     deactivate = partial(self._run_hook, "on_deactivate", self._deactivate)
                     await self._shutdown_step("on_deactivate", deactivate)
                     _log.debug("actor %s is deactivated", self.reference, extra={"actor": str(self.reference)})
@@ -317,12 +309,13 @@ class Activation:
             self._fail_queued(unavailable)
             return False
         if not self.actor_type.has_on_activate:
-            await self._pace_hook("on_activate")  # not shed: releasing the actor would cost more than creating it
+            # Not shed: releasing the actor would cost more than creating it.
+            await self._admission.wait_for_hook("on_activate", self.clock())
         elif not await self._pace_activation():
             self.close()
             return False
-        if self._quarantine.holds(self.reference, "on_activate", self.clock()):
-            self._fail_queued(_BACKED_OFF)
+        if self._admission.is_backed_off("on_activate", self.clock()):
+            self._fail_queued(BACKED_OFF)
             return False
         return not self.is_lost() and await self._run_hook("on_activate", self._create)
 
@@ -456,23 +449,24 @@ class Activation:
                 idle_since, self.quiet_since = self.quiet_since, None
 
     async def _run_turn(self, turn: Turn, now: float) -> None:
-        runner, ticket = self._runner, None
+        runner, admission = self._runner, self._admission
+        ticket = None
         if (loading := runner.prepare(turn)) is not None:
             if not await self._prepare(turn, loading):
                 return
             now = self.clock()
         method = runner.method_of(turn)
-        if self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
-            turn.reply_to.answer(_BACKED_OFF)
+        if admission.quarantine.entries and admission.is_backed_off(method, now):
+            turn.reply_to.answer(BACKED_OFF)
             return
-        if not self._pacer.is_open():
+        if not admission.pacer.is_open():
             self.mailbox.turns.appendleft(turn)
             if (ticket := await self._pace_head(method)) is None:
                 return
             self.mailbox.turns.popleft()
             now = self.clock()
-        self._has_waited = False
-        if (work := self._admit(turn, method, runner.run)) is None:
+        admission.has_waited = False
+        if (work := admission.work_of(turn, method, runner.run)) is None:
             turn.reply_to.answer(OVERLOADED)
             return
         self._running[self] = turn.invocation.method, now
@@ -488,7 +482,7 @@ class Activation:
         finally:
             self._running.pop(self, None)
             self._current = None
-            _record(turn, work, ticket)
+            record(turn, work, ticket)
             if work.blocked and self._has_cost_lease(work, method):
                 runner.back_off(work.blocked)
                 result = _BLOCKED if result is INTERRUPTED else result
@@ -536,22 +530,14 @@ class Activation:
 
     # --- pacing ----------------------------------------------------------------------------------
 
-    async def _pace(self, turn: Turn, method: str) -> Ticket | None:
-        """Wait until the pacer starts a turn. None means that it is shed."""
-        if self._has_waited or turn.calling_actor is not None:
-            lane, self._has_waited = Lane.STARTED, False
-        else:
-            lane = Lane.BACKGROUND if turn.background or turn.invocation.method == REMIND else Lane.CALLS
-        name = f"{self.actor_type.name}.{method}"
-        return await self._pacer.wait(name, turn.arrived, turn.timeout, lane, turn.source)
-
     async def _pace_head(self, method: str) -> Ticket | None:
         """Wait until the first queued turn may start. None means that it has left the mailbox instead.
 
         It stays queued meanwhile, so that a drain, a lost lease and ``max_turn`` treat it as not started.
         """
         turns = self.mailbox.turns
-        ticket = await self._pace(turn := turns[0], method)
+        turn = turns[0]
+        ticket = await self._admission.wait(turn, method)
         if self.is_lost() or not turns or turns[0] is not turn:
             return None
         if ticket is None:
@@ -565,41 +551,25 @@ class Activation:
         """Wait until ``on_activate`` may start, and return whether a turn still needs it."""
         self.sweep()
         while self.mailbox.turns:
-            if self._pacer.is_open() or await self._pace_head("on_activate"):
-                self._has_waited = True
+            if self._admission.pacer.is_open() or await self._pace_head("on_activate"):
+                self._admission.has_waited = True
                 return True
             self.sweep()
         return False
 
-    async def _pace_hook(self, name: str) -> None:
-        if not self._pacer.is_open():
-            await self._pacer.wait(f"{self.actor_type.name}.{name}", self.clock(), inf, Lane.STARTED)
-
     async def _run_hook(self, name: str, hook: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        work = self._work_class(hook(), self._pacer, f"{self.actor_type.name}.{name}")
+        work = self._admission.work_of_hook(name, hook())
         try:
             result: Result = await work
         finally:
             self._has_cost_lease(work, name)
         return result
 
-    def _admit(self, turn: Turn, method: str, run: Callable[[Turn], Coroutine[Any, Any, Any]]) -> Work | None:
-        """Return the work of a turn, or None if the limit of its method sheds it. A nested call is never limited."""
-        steps = run(turn)
-        work = self._work_class(steps, self._pacer, f"{self.actor_type.name}.{method}")
-        is_limited = self._pacer.running_limits and turn.timeout < inf and turn.calling_actor is None
-        if is_limited and not work.admit(turn.timeout, turn.source):
-            steps.close()
-            return None
-        return work
-
     def _has_cost_lease(self, work: Work, method: str) -> bool:
         """If work that has ended has cost the lease, back its method off and return True."""
         if not (work.blocked and self.is_lost()):
             return False
-        seconds = self._quarantine.add(self.reference, method, work.blocked, self.clock())
-        text = "%s.%s blocked the event loop, and the node's lease expired; it is backed off for %.0f s"
-        _log.warning(text, self.reference, method, seconds, extra={"actor": str(self.reference)})
+        self._admission.back_off(method, work.blocked, self.clock())
         return True
 
     # --- re-entrant turns ------------------------------------------------------------------------
@@ -637,19 +607,22 @@ class Activation:
 
     async def _run_reentrant(self, turn: Turn, scope: anyio.CancelScope) -> None:
         result: InvocationResult | Failure | None = INTERRUPTED
-        report, limit, method = _report(turn), self._settings.max_turn, turn.invocation.method
-        work, ticket = None, None
+        admission = self._admission
+        method = turn.invocation.method
+        limit = self._settings.max_turn
+        report = _report(turn)
+        work = ticket = None
         working_task.set(anyio.get_current_task().id)
         try:
-            if not self._pacer.is_open() and (ticket := await self._pace(turn, method)) is None:
+            if admission.quarantine.entries and not self.is_lost() and admission.is_backed_off(method, self.clock()):
+                result = BACKED_OFF
+            elif not admission.pacer.is_open() and (ticket := await admission.wait(turn, method)) is None:
                 result = OVERLOADED
             elif not self.mailbox.is_due(turn, now := self.clock()):
                 result = None
             elif self.is_lost():
                 result = INTERRUPTED
-            elif self._quarantine.entries and self._quarantine.holds(self.reference, method, now):
-                result = _BACKED_OFF
-            elif (work := self._admit(turn, method, self._runner.run_reentrant)) is None:
+            elif (work := admission.work_of(turn, method, self._runner.run_reentrant)) is None:
                 result = OVERLOADED
             else:
                 scope.deadline = now + (limit or inf)
@@ -666,7 +639,7 @@ class Activation:
             del self._interleaved[scope]
             self._touch()
             if work is not None:
-                _record(turn, work, ticket)
+                record(turn, work, ticket)
                 if self._has_cost_lease(work, method):
                     result = _BLOCKED
             if result is not None:
@@ -676,16 +649,6 @@ class Activation:
 
     def __repr__(self) -> str:
         return f"<Activation {self.reference} {self.phase.value}, {self.size} waiting>"
-
-
-def _record(turn: Turn, work: Work, ticket: Ticket | None) -> None:
-    """Report the timing of a turn to the overload rules, if it has waited anywhere."""
-    chain = calling.get()
-    nested = None if chain is None else chain.queued
-    if ticket is None and nested is None and work.limit is None and not work.lag:
-        return
-    if turn.timeout < inf:
-        work.finish(ticket, turn.arrived, turn.timeout, is_cancelled=False, nested=nested)
 
 
 def report_shed(turn: Turn) -> None:
