@@ -187,9 +187,18 @@ class ActorNode(Openable):
         self._unsubscribe: Callable[[], None] | None = None
 
     def _new_registry(self) -> Registry:
-        from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415 - plain actors need none
+        from orbit_net._cluster.actors.durable.host import NodeAccess  # noqa: PLC0415 - plain actors need neither
+        from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415
 
-        registry = Registry(self, self._tasks, self._links.timers, self._random, self._router.deliver)
+        access = NodeAccess(
+            sender=self,
+            new_proxy=self.actor,
+            settings=lambda: self.settings,
+            store=lambda: self.store,
+            is_active=lambda: self.status is NodeStatus.ACTIVE,
+            hosts=self.actors.hosts,
+        )
+        registry = Registry(access, self._tasks, self._links.timers, self._random, self._router.deliver)
         if self._lookup.leased:
             registry.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
         return registry

@@ -115,7 +115,9 @@ class Actor(Generic[State]):
         idempotency_key: str | None = None,
     ) -> Other:
         """Return a typed proxy of another actor; see :meth:`ActorNode.actor`."""
-        return _owner(self).host.node.actor(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
+        node = _owner(self).host.node
+        proxy: Other = node.new_proxy(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
+        return proxy
 
     def delete_state(self) -> None:
         """Delete the state and all reminders. ``state`` then has its default value."""

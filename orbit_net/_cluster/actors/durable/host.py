@@ -15,9 +15,7 @@ import anyio
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
-from orbit_net._cluster.actors.durable.poller import ReminderPoller
 from orbit_net._cluster.actors.durable.schema_guard import Incompatible, SchemaGuard, cause_of
-from orbit_net._cluster.actors.durable.sweeper import CHECK_INTERVAL, keep_sweeping
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.model.message import RELEASE, DurableInvocation
@@ -31,8 +29,9 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.durable.transaction import Transaction
-    from orbit_net._cluster.actors.node import ActorNode
+    from orbit_net._cluster.actors.reference import Sender
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.state.store import StateStore
     from orbit_net._rpc.transport.timers import Timers
     from orbit_net.model import AddressableReference, Invocation
@@ -51,12 +50,32 @@ class _Callback(NamedTuple):
     expire: Callable[[], None]
 
 
+class NodeAccess(NamedTuple):
+    """The parts of a node that its ``Actor`` classes use. They are functions where the node's value can change.
+
+    Attributes:
+        sender: Sends invocations.
+        new_proxy: ``ActorNode.actor``.
+        settings: Returns the timeouts and the backoff of invocations.
+        store: Returns the state store, if the node has one.
+        is_active: Returns whether the node is neither draining nor stopped.
+        hosts: Returns whether an actor is active on this node.
+    """
+
+    sender: Sender
+    new_proxy: Callable[..., Any]
+    settings: Callable[[], LinkSettings]
+    store: Callable[[], StateStore | None]
+    is_active: Callable[[], bool]
+    hosts: Callable[[AddressableReference], bool]
+
+
 class Host:
     """The store, clock, timers and retry slots of one node. ``redeliver`` routes an invocation again."""
 
     def __init__(
         self,
-        node: ActorNode,
+        node: NodeAccess,
         tasks: TaskOwner,
         timers: Timers,
         random: Random,
@@ -73,12 +92,13 @@ class Host:
         """The registered classes, by the name of their type."""
         self.durable_types: set[str] = set()
         self.schemas = SchemaGuard()
-        self.reminders = ReminderPoller(self)
-        self.sweep_interval = CHECK_INTERVAL
+        self.expect_reminder: Callable[[int], None] = lambda _: None
+        """Takes the time at which a reminder that was just saved is due."""
+        self.note_scheduling: Callable[[int], None] = lambda _: None
+        """Takes the time from which that due time was computed."""
         self._tasks = tasks
         self.timers = timers
         """Its ``now`` is the event loop's clock, several times faster than anyio's."""
-        self._polling = False
         self._name = ""
         self._numbers = count(1)
         self._slots: dict[AddressableReference, set[int]] = {}
@@ -87,12 +107,12 @@ class Host:
     @property
     def store(self) -> StateStore:
         """The node's state store. Raises :class:`ConfigurationError` if it has none."""
-        if self.node.store is None:
+        if (store := self.node.store()) is None:
             raise ConfigurationError(
                 f"the durable actor types {', '.join(sorted(self.durable_types))} need a state store: "
                 "run them on an OrbitNode, or pass 'store' to the ActorNode"
             )
-        return self.node.store
+        return store
 
     def check(self) -> None:
         """Raise :class:`ConfigurationError` if the node has durable types and no store."""
@@ -115,13 +135,6 @@ class Host:
             self.log_store_failure("load", reference, cause_of(error))
             return Failure(f"failed to load the state of {reference}: {cause_of(error)}")
         return None
-
-    def start(self) -> None:
-        """Start delivering reminders and sweeping the store, if the node runs and has durable types."""
-        if self.durable_types and self._tasks.running and not self._polling:
-            self.start_soon(self.reminders.run, self.store)
-            self.start_soon(keep_sweeping, self.store, self.now, self.sweep_interval)
-            self._polling = True
 
     def now(self) -> int:
         """Return milliseconds since the epoch."""
@@ -170,7 +183,7 @@ class Host:
 
     async def _release(self, invocation: Invocation) -> None:
         with suppress(OrbitError):
-            await self.node.invoke(invocation, timeout=_RELEASE_TIMEOUT, idempotent=True)
+            await self.node.sender.invoke(invocation, timeout=_RELEASE_TIMEOUT, idempotent=True)
 
     def log_store_failure(self, operation: str, reference: AddressableReference, reason: str) -> None:
         """Log a failed load or save. During an outage, only one a minute is a warning."""

@@ -19,7 +19,7 @@ from orbit_net._cluster.state.ids import reference_of
 from orbit_net._cluster.state.store import Due
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.errors import OrbitError
-from orbit_net.model import Invocation, NodeStatus
+from orbit_net.model import Invocation
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -138,7 +138,7 @@ class ReminderPoller:
             if front is None:
                 self._next_sweep = inf
             self._poll_in(0)
-        if self._front is not None and not self._is_sweeping and host.node.status is NodeStatus.ACTIVE:
+        if self._front is not None and not self._is_sweeping and host.node.is_active():
             if self._skipped is not None or anyio.current_time() >= self._next_sweep:
                 self._is_sweeping = True
                 host.start_soon(self._sweep, store)
@@ -171,7 +171,7 @@ class ReminderPoller:
 
     async def _read_page(self, store: StateStore, after: Due | None, until: int) -> Due | None:
         """Invoke or queue the due actors of one page. Returns the entry to continue after, or None at the end."""
-        if self._host.node.status is not NodeStatus.ACTIVE:
+        if not self._host.node.is_active():
             return None
         page = await store.due(until, after=after, limit=PAGE)
         now = self._host.now()
@@ -264,7 +264,7 @@ class ReminderPoller:
         """Invoke the actors of a backlog in order, as the budget allows."""
         backlogs = self._backlogs[cohort.actor_type]
         try:
-            while backlogs.get(cohort) is backlog and self._host.node.status is NodeStatus.ACTIVE:
+            while backlogs.get(cohort) is backlog and self._host.node.is_active():
                 if not backlog.queue:
                     if backlog.unread is None:
                         break
@@ -304,7 +304,7 @@ class ReminderPoller:
         def check(due: float) -> None:
             """Let a slow invocation make way for the next, unless it is waiting for the CPU or the directory."""
             nonlocal cancel_timer
-            now, is_local = anyio.current_time(), host.node.actors.hosts(reference)
+            now, is_local = anyio.current_time(), host.node.hosts(reference)
             is_busy = max(now - due, current_pacer().delay(now)) > _MAX_LAG
             if not is_busy and (is_local or host.is_placed(reference)):
                 budget.mark_slow(permit, is_local=is_local)
@@ -327,7 +327,7 @@ class ReminderPoller:
     async def _invoke(self, actor: str, reference: AddressableReference) -> bool:
         """Have an actor fire its due reminders, and return whether it responded."""
         try:
-            while await self._host.node.invoke(Invocation(reference, REMIND, "[]"), idempotent=True) == "true":
+            while await self._host.node.sender.invoke(Invocation(reference, REMIND, "[]"), idempotent=True) == "true":
                 pass
         except OrbitError as error:
             self._warn(actor, error)
@@ -335,6 +335,6 @@ class ReminderPoller:
         return True
 
     def _warn(self, where: str, error: Exception) -> None:
-        if self._host.node.status is NodeStatus.ACTIVE:
+        if self._host.node.is_active():
             level = self._gate.level(anyio.current_time())
             _log.log(level, "failed to deliver reminders, retrying: %s: %s", where, error)

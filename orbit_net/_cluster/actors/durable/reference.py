@@ -47,7 +47,7 @@ class DurableRef(ActorRef):
 
     def __init__(self, host: Host, actor_class: type, reference: AddressableReference, **options: Any) -> None:
         self._definition = ActorDefinition.of(actor_class)
-        super().__init__(host.node, reference, **options)
+        super().__init__(host.node.sender, reference, **options)
         self._key = ""
         self._host = host
 
@@ -136,11 +136,11 @@ class DurableRef(ActorRef):
             while True:
                 invocation = placed_invocation(self.reference, method, arguments, signature, header.text(), place)
                 try:
-                    return await node.invoke(invocation, timeout=timeout, via=self.via)
+                    return await self._node.invoke(invocation, timeout=timeout, via=self.via)
                 except OrbitError as error:
                     attempts += 1
-                    delay = node.settings.backoff.delay(attempts, self._host.random)
-                    limit = node.settings.timeout if self.timeout is None else self.timeout
+                    delay = node.settings().backoff.delay(attempts, self._host.random)
+                    limit = node.settings().timeout if self.timeout is None else self.timeout
                     timeout = min(started + limit, inherited_deadline.get() or inf) - anyio.current_time() - delay
                     lost = isinstance(error, ConnectionLost)
                     stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE

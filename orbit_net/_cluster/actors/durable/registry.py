@@ -11,15 +11,22 @@ from orbit_net._cluster.actors.actor_type import ActorType
 from orbit_net._cluster.actors.durable.actor import Actor
 from orbit_net._cluster.actors.durable.definition import ActorDefinition, is_durable
 from orbit_net._cluster.actors.durable.host import Host
+from orbit_net._cluster.actors.durable.poller import ReminderPoller
 from orbit_net._cluster.actors.durable.reference import DurableRef
 from orbit_net._cluster.actors.durable.runner import DurableRunner
+from orbit_net._cluster.actors.durable.sweeper import CHECK_INTERVAL, keep_sweeping
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from random import Random
 
+    from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.activation import Activation
-    from orbit_net.model import AddressableReference
+    from orbit_net._cluster.actors.durable.host import NodeAccess
+    from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._rpc.transport.timers import Timers
+    from orbit_net.model import AddressableReference, Invocation
 
 _OWN: Final = frozenset(name for name in vars(Actor) if not name.startswith("_"))
 
@@ -39,10 +46,32 @@ class ActorClass(ActorType):
 
 
 class Registry(Host):
-    """A host that registers ``Actor`` classes."""
+    """A host that registers ``Actor`` classes, and runs the background tasks of the durable ones."""
 
     ref_class: Final = DurableRef
     """The class of handles, for a node that must not import this package until it needs it."""
+
+    def __init__(
+        self,
+        node: NodeAccess,
+        tasks: TaskOwner,
+        timers: Timers,
+        random: Random,
+        redeliver: Callable[[Invocation, ReplyTo], None],
+    ) -> None:
+        super().__init__(node, tasks, timers, random, redeliver)
+        self.reminders = ReminderPoller(self)
+        self.expect_reminder = self.reminders.expect
+        self.note_scheduling = self.reminders.scheduled
+        self.sweep_interval = CHECK_INTERVAL
+        self._polling = False
+
+    def start(self) -> None:
+        """Start delivering reminders and sweeping the store, if the node runs and has durable types."""
+        if self.durable_types and self._tasks.running and not self._polling:
+            self.start_soon(self.reminders.run, self.store)
+            self.start_soon(keep_sweeping, self.store, self.now, self.sweep_interval)
+            self._polling = True
 
     def register(
         self, actor_class: type, name: str, factory: Callable[[AddressableReference], Any] | None

@@ -75,10 +75,10 @@ async def _apply(host: Host, definition: ActorDefinition, activation: Activation
         repair = _read_repair(read_json(arguments))
     except ValueError as error:
         return refusal(f"the arguments of the repair are invalid: {error}")
-    if host.node.store is None:
+    if host.node.store() is None:
         return refusal("the actor's node has no state store")
     fence = None if activation.claim is None else activation.claim.fence
     outcome = await apply(host.store, id_of(activation.reference), repair, definition, fence)
     if outcome.due is not None:
-        host.reminders.expect(outcome.due)
+        host.expect_reminder(outcome.due)
     return InvocationValue(write_json(outcome))

@@ -479,7 +479,7 @@ class DurableRunner:
             return False
         left = getattr(reply_to, "until", inf) - self._now()
         if left == inf:
-            left = host.node.settings.timeout - (host.now() - again.started) / 1_000
+            left = host.node.settings().timeout - (host.now() - again.started) / 1_000
         delay = retry_delay(header.attempt, took, left, host.random.uniform(0.5, 1))
         if delay is not None:
             host.call_later(delay, partial(host.redeliver, DurableInvocation.of(invocation, again.text()), reply_to))

@@ -162,9 +162,9 @@ class Storage:
         expiry = document.receipts.expiry if document.state is None else None
         self._trusted_until = None if expiry is None else expiry - _CLOCK_MARGIN
         if document.reminders:
-            self._host.reminders.expect(document.due or 0)
+            self._host.expect_reminder(document.due or 0)
             since = (one.since or 0 for one in document.reminders.values() if one.retry is None or one.failures)
-            self._host.reminders.scheduled(max(since, default=0))
+            self._host.note_scheduling(max(since, default=0))
 
     async def shrink(self, transaction: Transaction) -> None:
         """Take receipts out of the entries that a participant passes on, if they exceed a commit and so a message."""

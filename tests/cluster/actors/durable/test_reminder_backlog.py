@@ -14,7 +14,6 @@ from orbit_net._cluster.state.ids import id_of
 from orbit_net._cluster.state.store import Write
 from orbit_net.actors import Actor
 from orbit_net.errors import InvocationFailed, StorageError
-from orbit_net.model import NodeStatus
 from support.wallets import ScriptedStore
 
 pytestmark = pytest.mark.anyio
@@ -57,7 +56,7 @@ class FakeHost:
     def __init__(self, tasks, *, is_local=True):
         self.store, self.durable_types = ScriptedStore(), {"Slow", "Other"}
         self.node = SimpleNamespace(
-            status=NodeStatus.ACTIVE, invoke=self._invoke, actors=SimpleNamespace(hosts=lambda _: is_local)
+            is_active=lambda: True, sender=SimpleNamespace(invoke=self._invoke), hosts=lambda _: is_local
         )
         self.start_soon, self.poller = tasks.start_soon, ReminderPoller(self)
         self.takes, self.late, self.calls, self.broken = {}, {}, Counter(), set()
