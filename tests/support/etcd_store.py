@@ -48,6 +48,12 @@ def covers(start, end, key):
     return start <= key and (end == b"\0" or key < end)
 
 
+def is_serializable(request):
+    """Whether a member serves a transaction from its own keys, without Raft."""
+    reads = [one.request_range for one in (*request.success, *request.failure)]
+    return bool(reads) and all(one is not None and one.serializable for one in reads)
+
+
 class Lease:
     """A lease's TTL, expiry time and attached keys."""
 
@@ -58,7 +64,10 @@ class Lease:
 
 
 class EtcdStore:
-    """``history`` has ``(revision, events)`` of each change since ``compacted``; ``changed()`` is called after each."""
+    """``history`` has ``(revision, events)`` of each change since ``compacted``; ``changed()`` is called after each.
+
+    ``lag()`` returns by how many revisions the member that serves a transaction of serializable reads is behind.
+    """
 
     def __init__(self):
         self.revision = 1
@@ -67,6 +76,7 @@ class EtcdStore:
         self.history = []
         self.compacted = 0
         self.changed = lambda: None
+        self.lag = lambda: 0
         self._numbers = count(0x1000)
 
     @property
@@ -106,26 +116,47 @@ class EtcdStore:
 
     def txn(self, request):
         """Execute a transaction in one revision."""
+        store = self._as_it_was(self.lag()) if is_serializable(request) else self
+        act = store._plan(request)
+        return store._commit(act)
+
+    def _as_it_was(self, lag):
+        """Return a copy of the keys without the last ``lag`` revisions, as far as the history reaches."""
+        past = EtcdStore()
+        past.revision, past.keys = self.revision, dict(self.keys)
+        for revision, events in reversed(self.history[max(0, len(self.history) - lag) :]):
+            past.revision = revision - 1
+            for event in reversed(events):
+                if event.prev_kv is None:
+                    del past.keys[event.kv.key]
+                else:
+                    past.keys[event.kv.key] = event.prev_kv
+        return past
+
+    def _plan(self, request):
+        """Evaluate the comparisons, also those of nested transactions, and return a function that does the rest."""
         succeeded = all(map(self._holds, request.compare))
         operations = request.success if succeeded else request.failure
         _check_keys([one.request_put.key for one in operations if one.request_put is not None])
         for one in operations:
             if one.request_put is not None:
                 self._check_put(one.request_put)
+        plans = [None if one.request_txn is None else self._plan(one.request_txn) for one in operations]
 
         def act(events):
-            return TxnResponse(succeeded=succeeded, responses=[self._do(one, events) for one in operations])
+            responses = [self._do(one, plan, events) for one, plan in zip(operations, plans, strict=True)]
+            return TxnResponse(header=ResponseHeader(), succeeded=succeeded, responses=responses)
 
-        return self._commit(act)
+        return act
 
-    def _do(self, operation, events):
+    def _do(self, operation, plan, events):
         if operation.request_range is not None:
             return ResponseOp(response_range=self.range(operation.request_range, events))
         if operation.request_put is not None:
             return ResponseOp(response_put=self._put(operation.request_put, events))
         if operation.request_delete_range is not None:
             return ResponseOp(response_delete_range=self._delete(operation.request_delete_range, events))
-        raise NotImplementedError("the double has no transactions within transactions")
+        return ResponseOp(response_txn=plan(events))
 
     def _holds(self, compare):
         pair = self.keys.get(compare.key)

@@ -95,6 +95,12 @@ class Interview:
         gone = RequestOp(request_delete_range=DeleteRangeRequest(key=b"u"))
         await self.ask(self.keys.txn, TxnRequest(success=[gone, put[0], read]))
         await self.ask(self.keys.txn, TxnRequest(success=[put[0], put[0]]))
+        absent = Compare(result=EQUAL, target=TARGET.MOD, key=b"u", mod_revision=0)
+        nested = RequestOp(request_txn=TxnRequest(compare=[absent], success=[put[1]]))
+        for _ in range(2):
+            await self.ask(self.keys.txn, TxnRequest(success=[put[0], nested]))
+        local = RequestOp(request_range=RangeRequest(key=b"u", serializable=True))
+        await self.ask(self.keys.txn, TxnRequest(success=[local]))
         await self.ask(
             self.keys.txn, TxnRequest(success=[put[1], RequestOp(request_put=PutRequest(key=b"v", lease=77))])
         )

@@ -26,6 +26,7 @@ class ConvergenceCheck:
             if not member.runs:
                 raise InvariantViolation(f"after the last fault, {member.host.name} does not run")
         self._check_all_respond("after the last fault")
+        self._check_reactivations()
         self._check_cycles_rejected()
         self._check_shutdown()
         self._check_restart()
@@ -53,6 +54,11 @@ class ConvergenceCheck:
         for one in operations:
             if isinstance(one.outcome, Exception):
                 raise InvariantViolation(f"{when}, {one} fails")
+
+    def _check_reactivations(self):
+        """Check the ledger's invariants while claims closely follow releases, which few random faults bring about."""
+        self._cluster.troubles.churn()
+        self._world.run(self._world.now + 1.0)
 
     def _check_cycles_rejected(self):
         """Check that call cycles are rejected without a timeout, and that acyclic chains complete."""

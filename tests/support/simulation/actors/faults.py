@@ -30,6 +30,7 @@ class ActorFaults(Faults):
             *[self.cut_from_others] * 2,
             self.reset,
             self.deactivate,
+            *[self.churn] * 2,
             self.compact,
             self.drift,
             self.step_wall,
@@ -146,6 +147,25 @@ class ActorFaults(Faults):
         if member.runs:
             for reference in member.node.actors.active[::2]:
                 member.host.call(member.node.actors.deactivate, reference)
+
+    def churn(self):
+        """Deactivate an actor again and again while it is called, so that claims closely follow releases."""
+        key = f"{self._cluster.clients.key()}.churn"
+        self.world.say(f"{key} is deactivated repeatedly")
+        for number in range(20):
+            self.world.after(0.04 * number, self._write_through_any_node, key)
+            self.world.after(0.04 * number + 0.005, self._deactivate_everywhere, key)
+
+    def _write_through_any_node(self, key):
+        member = self._member()
+        if member.runs:
+            self._cluster.clients.ask(member, "write", key=key)
+
+    def _deactivate_everywhere(self, key):
+        for member in self._cluster.members.values():
+            for reference in member.node.actors.active if member.runs else ():
+                if str(reference.key) == key:
+                    member.host.call(member.node.actors.deactivate, reference)
 
     def compact(self):
         """Compact etcd's history."""

@@ -7,6 +7,7 @@ from functools import partial
 
 import anyio
 
+from orbit_net._cluster.directory.placement import can_host
 from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.messaging import ActorNode
@@ -16,6 +17,25 @@ from support.simulation.actors.account import Account
 from support.simulation.actors.etcd import Etcd
 
 __all__ = ["Member"]
+
+
+class LinearizableResolver(EtcdNodeResolver):
+    """As a subclass, it gets no serializable reads. It sends the requests of a node of 0.5.0."""
+
+
+class GatewayResolver(EtcdNodeResolver):
+    """Sends each call to any host and names no lease, as clients and Orbit-RS do. That host must find the owner."""
+
+    def __init__(self, random, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self._random = random
+
+    async def resolve_addressable(self, reference):
+        hosts = [info.id for info in self.nodes if can_host(info, reference)]
+        return self._random.choice(hosts) if hosts else await super().resolve_addressable(reference)
+
+    def incarnation_of(self, node_id):
+        return 0
 
 
 class Member:
@@ -45,7 +65,11 @@ class Member:
         cluster = self.cluster
         if cluster.variant.static:
             return nullcontext(StaticNodeResolver([one.info for one in cluster.members.values()], local=self.info.id))
-        return EtcdNodeResolver(Etcd.addresses, settings=cluster.variant.etcd, connector=connect)
+        kinds = {"c": LinearizableResolver}
+        if cluster.variant.uses_gateways:
+            kinds["z"] = partial(GatewayResolver, cluster.world.random)
+        kind = kinds.get(self.host.name, EtcdNodeResolver)
+        return kind(Etcd.addresses, settings=cluster.variant.etcd, connector=connect)
 
     def _register(self, node):
         node.register(Account, factory=partial(Account, self))

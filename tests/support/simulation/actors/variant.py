@@ -26,11 +26,13 @@ class Variant:
     """Parameters of a run. ``trouble`` is the mean time between faults, in lease TTLs.
 
     etcd's clock runs fast by ``drift`` and the nodes' clocks run slow, so leases expire early. With ``static`` the
-    nodes use a static directory, and the TTL is only the time unit for faults.
+    nodes use a static directory, and the TTL is only the time unit for faults. With ``uses_gateways`` the
+    client-only node sends its calls to any node.
     """
 
     nodes: int = 3
     static: bool = False
+    uses_gateways: bool = False
     network: Conditions = _NETWORK
     trouble: float = 0.5
     drift: float = DRIFT
@@ -44,6 +46,7 @@ class Variant:
         idle = random.choice([0.5, 4.0, 300.0])
         return cls(
             static=static,
+            uses_gateways=not static and random.random() < 0.5,
             nodes=random.choice([2, 3, 4]),
             network=Conditions(loss=random.choice([0.0, 0.0, 0.05]), spread=random.choice([0.001, 0.001, 0.05])),
             trouble=random.choice([0.5, 1.0, 1.5]),
