@@ -96,13 +96,15 @@ def _retries(reply_to: ReplyTo) -> bool:
 class OwnerSearch:
     """The invocations of one actor that wait for a directory lookup, in arrival order with their attempt counts.
 
-    ``declined`` are the nodes that have forwarded the first one.
+    ``declined`` are the nodes that have forwarded the first one. ``is_expected`` is whether its sender has chosen this
+    node by a directory lookup, as a node does and a client does not.
     """
 
-    __slots__ = ("declined", "waiting")
+    __slots__ = ("declined", "is_expected", "waiting")
 
-    def __init__(self, declined: tuple[NodeId, ...]) -> None:
+    def __init__(self, declined: tuple[NodeId, ...], *, is_expected: bool) -> None:
         self.declined = declined
+        self.is_expected = is_expected
         self.waiting: list[tuple[Invocation, ReplyTo, int]] = []
 
     def add(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> None:
@@ -242,7 +244,8 @@ class InvocationRouter:
         elif owner is None or (owner == self._node_id and not self.may_activate(reference)):
             if self._rejects_lookup(invocation, reply_to, attempts):
                 return
-            waiting = self.unresolved[reference] = OwnerSearch(invocation.declined)
+            is_expected = not isinstance(reply_to, Received) or reply_to.lease != 0
+            waiting = self.unresolved[reference] = OwnerSearch(invocation.declined, is_expected=is_expected)
             waiting.add(invocation, reply_to, attempts)
             self._tasks.start_soon(self._resolve, invocation)
         else:
@@ -393,7 +396,7 @@ class InvocationRouter:
                 owner = self._lookup.cached_owner(reference) or owner  # a node may have returned meanwhile
             return owner, None
         # The sender has usually placed the actor here already, so try the claim first.
-        claim = await self._lookup.claim(reference)
+        claim = await self._lookup.claim(reference, is_expected=self.unresolved[reference].is_expected)
         if claim is None:
             owner = await self._lookup.resolve_addressable(reference)
             if owner != self._node_id:

@@ -33,6 +33,9 @@ _RESOLVER: Final = (
 )
 """A program that names the node of each message needs only the first."""
 
+_REPLACEABLE: Final = frozenset({"claim", "resolve_addressable", "resolve_elsewhere"})
+"""The public methods that the variants for routing bypass."""
+
 _log: Final = logging.getLogger("orbit_net.directory")
 
 
@@ -59,11 +62,27 @@ class Lookup:
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
         """Return the node that owns an actor. Raises :class:`OrbitError`."""
+        if self._has_routing_variants():
+            return await self._ask(self._directory._resolve_for_routing, reference, NodeId)  # noqa: SLF001
         return await self._ask(self._directory.resolve_addressable, reference, NodeId)
 
-    async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's claim on an actor, from a directory with leases. Raises :class:`OrbitError`."""
+    async def claim(self, reference: AddressableReference, *, is_expected: bool = True) -> ActorClaim | None:
+        """Return this node's claim on an actor, from a directory with leases. Raises :class:`OrbitError`.
+
+        Unless a lookup has named this node as the owner (``is_expected``), None may be stale.
+        """
+        if self._has_routing_variants():
+            claim = partial(self._directory._claim_for_routing, is_expected=is_expected)  # noqa: SLF001
+            return await self._ask(claim, reference, _CLAIM)
         return await self._ask(self._directory.claim, reference, _CLAIM)
+
+    def _has_routing_variants(self) -> bool:
+        """Return whether the directory is a built-in one whose lookups have variants that avoid Raft.
+
+        A program that subclasses or wraps it, or replaces one of its lookups, expects calls of the public methods.
+        """
+        directory = self._directory
+        return "_resolve_for_routing" in vars(type(directory)) and _REPLACEABLE.isdisjoint(vars(directory))
 
     def incarnation_of(self, node_id: NodeId) -> int:
         """Return the ID of a node's current incarnation, or 0 if it is unknown or there are no leases."""

@@ -192,6 +192,14 @@ class JoinedDirectory:
         await self._wait()
         return await self._resolver.claim(reference)
 
+    async def _resolve_for_routing(self, reference: AddressableReference) -> NodeId:
+        await self._wait()
+        return await self._resolver._resolve_for_routing(reference)  # noqa: SLF001
+
+    async def _claim_for_routing(self, reference: AddressableReference, *, is_expected: bool) -> ActorClaim | None:
+        await self._wait()
+        return await self._resolver._claim_for_routing(reference, is_expected=is_expected)  # noqa: SLF001
+
     async def release(self, reference: AddressableReference) -> None:
         """Release an actor that this node owns."""
         if self._joined:

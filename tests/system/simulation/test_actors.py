@@ -20,6 +20,7 @@ QUICK = [
     "an activation outlives its lease",
     "an actor is given away that somebody has",
     "an actor is run by what is remembered",
+    "a serializable read below the floor is accepted",
     "a link repeats what may have run",
     "a stand-in keeps the actors of a node that has returned",
 ]

@@ -8,12 +8,20 @@ level is behind the clock, and the next such update lifts it above every token t
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 _SECOND: Final = 1_000_000
 """The level may lag this far behind the clock, so that frequent claims write the offset about once a second."""
 _MAX_DIGITS: Final = 18
 """Leaves room for any revision in a signed 64-bit column."""
+
+
+class OffsetUpdate(NamedTuple):
+    """A new ``offset``, to be stored at ``key`` if that still has ``revision``. So the offset never decreases."""
+
+    key: bytes
+    offset: int
+    revision: int
 
 
 def decode_offset(value: bytes) -> int:
@@ -35,3 +43,13 @@ def raised_offset(offset: int, revision: int, *, seen: int, now: float) -> int |
         # The directory went back. The clock alone may not do: another node's may have been ahead of ours.
         return max(clock, seen + _SECOND) - revision
     return clock - revision if level < (clock - _SECOND if seen else clock) else None
+
+
+def refreshed_offset(offset: int, revision: int, *, now: float) -> int | None:
+    """Return the offset to store along with a placement, or None if the claim that follows will not have to raise it.
+
+    A placement is a write anyway. It acts at half of the permitted lag, which leaves the other half for the way to the
+    owner and for the difference of their clocks.
+    """
+    clock = int(now * _SECOND)
+    return clock - revision if offset + revision < clock - _SECOND // 2 else None

@@ -36,7 +36,9 @@ from orbit_net.proto.etcdserverpb import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from orbit_net._cluster.directory.etcd.fencing import OffsetUpdate
     from orbit_net.model import Key
+    from orbit_net.proto.etcdserverpb import TxnResponse
     from orbit_net.proto.mvccpb import KeyValue
 
 
@@ -154,30 +156,49 @@ class Assignment(NamedTuple):
     revision: int
 
 
-def place(assignments: Sequence[Assignment]) -> TxnRequest:
+def place(assignments: Sequence[Assignment], update: OffsetUpdate | None = None) -> TxnRequest:
     """Build a transaction that assigns unowned actors to unchanged nodes, all or none. It otherwise reads their keys.
 
-    Only one of any number of concurrent placements of an actor can succeed.
+    Only one of any number of concurrent placements of an actor can succeed. ``update`` is a nested transaction, so the
+    assignments succeed even if another node has just raised the offset.
     """
     expected = [(one.actor, 0) for one in assignments]
     expected += dict.fromkeys((one.node, one.revision) for one in assignments)
     puts = [RequestOp(request_put=PutRequest(key=one.actor, value=one.owner, lease=one.lease)) for one in assignments]
+    if update is not None:
+        nested = TxnRequest(compare=_unchanged([(update.key, update.revision)]), success=[_put_offset(update)])
+        puts.append(RequestOp(request_txn=nested))
     return TxnRequest(compare=_unchanged(expected), success=puts, failure=[_read(key) for key, _ in expected])
 
 
-def read_claims(actors: Sequence[bytes], fence: bytes, *, offset: int | None = None, revision: int = 0) -> TxnRequest:
-    """Read actors' keys and the offset atomically. First store ``offset``, if its key still has ``revision``."""
+def read_claims(actors: Sequence[bytes], fence: bytes, update: OffsetUpdate | None = None) -> TxnRequest:
+    """Build a transaction that reads actors' keys and the offset atomically, after applying ``update``."""
     reads = [*map(_read, actors), _read(fence)]
-    if offset is None:
+    if update is None:
         return TxnRequest(success=reads)
-    put = RequestOp(request_put=PutRequest(key=fence, value=b"%d" % offset))
-    return TxnRequest(compare=_unchanged([(fence, revision)]), success=[put, *reads], failure=reads)
+    compare = _unchanged([(update.key, update.revision)])
+    return TxnRequest(compare=compare, success=[_put_offset(update), *reads], failure=reads)
+
+
+def read_serializable(keys: Sequence[bytes]) -> TxnRequest:
+    """Build a transaction that reads keys atomically from one member's copy, without Raft. The result may be stale."""
+    return TxnRequest(success=[RequestOp(request_range=RangeRequest(key=key, serializable=True)) for key in keys])
 
 
 def release(claims: Sequence[tuple[bytes, int]]) -> TxnRequest:
     """Build a transaction that deletes actors' keys, unless any has changed since the revision given with it."""
     deletions = [RequestOp(request_delete_range=DeleteRangeRequest(key=actor)) for actor, _ in claims]
     return TxnRequest(compare=_unchanged(claims), success=deletions)
+
+
+def pairs_of(answer: TxnResponse) -> dict[bytes, KeyValue]:
+    """Return the keys that a transaction has read and found."""
+    ranges = (response.response_range for response in answer.responses)
+    return {pair.key: pair for found in ranges if found is not None for pair in found.kvs}
+
+
+def _put_offset(update: OffsetUpdate) -> RequestOp:
+    return RequestOp(request_put=PutRequest(key=update.key, value=b"%d" % update.offset))
 
 
 def _unchanged(expected: Sequence[tuple[bytes, int]]) -> list[Compare]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from contextlib import contextmanager
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
@@ -14,8 +15,9 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.etcd.batcher import Batcher
 from orbit_net._cluster.directory.etcd.client import first_pair, keys_of, revision_of
-from orbit_net._cluster.directory.etcd.fencing import decode_offset, raised_offset
-from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, place, read_claims, release
+from orbit_net._cluster.directory.etcd.fencing import OffsetUpdate, decode_offset, raised_offset, refreshed_offset
+from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, pairs_of, place, read_claims, release
+from orbit_net._cluster.directory.etcd.session import DirectorySession
 from orbit_net._cluster.directory.incarnation import ActorClaim
 from orbit_net._cluster.directory.placement import can_host, choose
 from orbit_net.errors import AddressableNotFound, RpcError
@@ -23,17 +25,17 @@ from orbit_net.proto.mvccpb import EventEventType, KeyValue
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.directory.etcd.client import EtcdClient
     from orbit_net._cluster.directory.etcd.invalid_values import InvalidValueLog
     from orbit_net._cluster.directory.etcd.keys import Keys
     from orbit_net._cluster.directory.etcd.roster import Roster
+    from orbit_net._cluster.directory.etcd.session import Snapshot
     from orbit_net._cluster.directory.incarnation import Incarnation
     from orbit_net._cluster.directory.placement import Placement
     from orbit_net.model import AddressableReference, NodeId
-    from orbit_net.proto.etcdserverpb import TxnResponse
     from orbit_net.proto.mvccpb import Event
 
 
@@ -42,13 +44,15 @@ _PLACEMENTS: Final = 20
 _ABSENT: Final = KeyValue()
 _SWEEP_BATCH: Final = 64
 """Keys of a lease that are examined concurrently, so that their requests share a transaction."""
+_MAX_DOUBTED: Final = 4_096
+"""Actors whose next lookup uses Raft. It usually follows within a backoff, and an evicted one risks only a detour."""
 
 
 class Ownership:
     """Places actors on ``members`` and caches up to ``max_cached`` owners. ``sync`` reloads the members.
 
     An actor's key is attached to its owner's lease, so it identifies one incarnation of that node, and only that one
-    may run the actor.
+    may run the actor. The methods for routing avoid Raft where they can; :mod:`session` explains why that is safe.
     """
 
     def __init__(
@@ -72,10 +76,13 @@ class Ownership:
         self._complaints = complaints
         self._placement = placement
         self._owners: BoundedDict[AddressableReference, tuple[NodeId, int]] = BoundedDict(max_cached)
+        self._doubted: BoundedDict[AddressableReference, None] = BoundedDict(_MAX_DOUBTED)
         self._claims: dict[AddressableReference, int] = {}
         self._releases: dict[AddressableReference, int] = {}  # releases whose outcome is unknown
         self._being_claimed: Counter[AddressableReference] = Counter()
         self._level = 0  # the highest level of fencing tokens that was read
+        self._offset_update: OffsetUpdate | None = None  # for the next placement to carry
+        self._session = DirectorySession(client, keys.fence, tasks)
         self._placing = Batcher(tasks, self._assign)
         self._finding = Batcher(tasks, self._find)
         self._claiming = Batcher(tasks, self._read_claims)
@@ -96,8 +103,9 @@ class Ownership:
         return owner if member is not None and member.lease == lease else None
 
     def forget(self, reference: AddressableReference) -> None:
-        """Evict an actor from the owner cache."""
+        """Evict an actor from the owner cache, and make its next lookup linearizable."""
         self._owners.pop(reference, None)
+        self._doubted[reference] = None
 
     def clear(self) -> None:
         """Clear the owner cache."""
@@ -105,6 +113,7 @@ class Ownership:
 
     def see(self, event: Event, pair: KeyValue) -> None:
         """Update the owner cache from a watch event."""
+        self._session.advance(pair.mod_revision)
         reference = self._keys.reference(pair.key)
         if reference is None or reference not in self._owners:
             return
@@ -115,6 +124,26 @@ class Ownership:
             self._owners[reference] = owner, pair.lease
 
     # --- placing ---------------------------------------------------------------------------------
+
+    async def resolve_for_routing(self, reference: AddressableReference) -> NodeId:
+        """Like :meth:`resolve`, but first read without Raft. The owner may be as stale as a cached one."""
+        if self.cached(reference) is None and reference not in self._doubted:
+            snapshot = await self._session.read(self._keys.actor(reference))
+            if snapshot is not None:
+                self._learn(reference, snapshot)
+        return await self.resolve(reference)
+
+    def _learn(self, reference: AddressableReference, snapshot: Snapshot) -> None:
+        """Cache the owner in a snapshot, or prepare the placement of an actor that has none."""
+        if snapshot.pair is not None:
+            owner = decode_owner(snapshot.pair.value)
+            # A concurrent lookup may have cached a newer owner, or found this one to be wrong.
+            if owner is not None and self.cached(reference) is None and reference not in self._doubted:
+                self._owners[reference] = owner, snapshot.pair.lease
+        elif self._level:  # only a node that has issued tokens applies its clock to them
+            offset = refreshed_offset(snapshot.offset, snapshot.revision, now=time.time())
+            if offset is not None:
+                self._offset_update = OffsetUpdate(self._keys.fence, offset, snapshot.offset_revision)
 
     async def resolve(self, reference: AddressableReference, without: Collection[NodeId] = ()) -> NodeId:
         """Return an actor's owner. An unowned actor is first placed on a node that is not in ``without``."""
@@ -127,6 +156,7 @@ class Ownership:
             found = await self._place(reference, without)
             if found is not None:
                 self._owners[reference] = found
+                self._doubted.pop(reference, None)
                 return found[0]
         raise self._nowhere(reference, f"failed to place actor {reference}: the nodes that host its type keep changing")
 
@@ -174,7 +204,7 @@ class Ownership:
         When all nodes have lost their leases, every lookup comes here. Sent singly, they would keep the nodes from
         registering again.
         """
-        found = _pairs(await self._client.transact(read_claims(actors, self._keys.fence)))
+        found = pairs_of(await self._session.transact(read_claims(actors, self._keys.fence)))
         if any(actor not in found for actor in actors):
             await self._sync()  # a node may have joined before its watch event has arrived
         return {actor: found.get(actor) for actor in actors}
@@ -182,11 +212,12 @@ class Ownership:
     async def _assign(self, assignments: Sequence[Assignment]) -> dict[Assignment, dict[bytes, KeyValue] | None]:
         """Return None for each assignment that was made, and the current keys for each whose own condition failed."""
         results: dict[Assignment, dict[bytes, KeyValue] | None] = {}
+        update, self._offset_update = self._offset_update, None
         for _ in range(2):  # the second transaction is without the actors that have an owner
-            answer = await self._client.transact(place(assignments))
+            answer = await self._session.transact(place(assignments, update))
             if answer.succeeded:
                 return results | dict.fromkeys(assignments)
-            found = _pairs(answer)
+            found = pairs_of(answer)
             for one in assignments:
                 if one.actor in found or found.get(one.node, _ABSENT).mod_revision != one.revision:
                     results[one] = found
@@ -218,9 +249,37 @@ class Ownership:
 
         Call this only while the actor is not active here.
         """
+        with self._claim_in_progress(reference):
+            return await self._claim(reference, incarnation)
+
+    async def claim_for_routing(
+        self, reference: AddressableReference, incarnation: Incarnation, *, is_expected: bool
+    ) -> ActorClaim | None:
+        """Like :meth:`claim`, but first read without Raft.
+
+        Such a read may miss a recent assignment. So if a lookup has named this node (``is_expected``), Raft confirms
+        that there is no claim. Otherwise the caller's lookup follows, and finds that assignment.
+        """
+        with self._claim_in_progress(reference):
+            if reference in self._releases:
+                return await self._claim(reference, incarnation)
+            seen = self._level
+            snapshot = await self._session.read(self._keys.actor(reference))
+            if snapshot is None:
+                return await self._claim(reference, incarnation)
+            pair = snapshot.pair
+            if pair is None or pair.lease != incarnation.lease:
+                return await self._claim(reference, incarnation) if is_expected else None
+            if raised_offset(snapshot.offset, snapshot.revision, seen=seen, now=time.time()) is not None:
+                return await self._claim(reference, incarnation)
+            self._level = max(self._level, snapshot.offset + snapshot.revision)
+            return self._hold(reference, incarnation, pair, snapshot.offset)
+
+    @contextmanager
+    def _claim_in_progress(self, reference: AddressableReference) -> Iterator[None]:
         self._being_claimed[reference] += 1
         try:
-            return await self._claim(reference, incarnation)
+            yield
         finally:
             self._being_claimed[reference] -= 1
             if not self._being_claimed[reference]:
@@ -235,6 +294,11 @@ class Ownership:
         pair, offset = await self._claiming.submit(actor, len(actor))
         if pair is None or pair.lease != incarnation.lease:
             return None
+        return self._hold(reference, incarnation, pair, offset)
+
+    def _hold(
+        self, reference: AddressableReference, incarnation: Incarnation, pair: KeyValue, offset: int
+    ) -> ActorClaim:
         self._claims[reference] = pair.mod_revision
         return ActorClaim(incarnation, offset + pair.mod_revision)
 
@@ -244,8 +308,8 @@ class Ownership:
         One transaction reads both: a former owner must not combine its old key with a newer offset.
         """
         seen, fence = self._level, self._keys.fence
-        answer = await self._client.transact(read_claims(actors, fence))
-        found = _pairs(answer)
+        answer = await self._session.transact(read_claims(actors, fence))
+        found = pairs_of(answer)
         stored = found.pop(fence, _ABSENT)
         if not found:
             return dict.fromkeys(actors, (None, 0))
@@ -254,9 +318,9 @@ class Ownership:
         # Nodes of 0.1.0 add no offset. While one is registered, the tokens of the others must not overtake its own.
         in_use = offset or seen or all(member.adds_offset for member in self._members)
         if raised is not None and in_use:
-            request = read_claims(actors, fence, offset=raised, revision=stored.mod_revision)
-            answer = await self._client.transact(request)
-            found = _pairs(answer)
+            request = read_claims(actors, fence, OffsetUpdate(fence, raised, stored.mod_revision))
+            answer = await self._session.transact(request)
+            found = pairs_of(answer)
             offset = decode_offset(found.get(fence, _ABSENT).value)
         if offset:
             self._level = max(self._level, offset + revision_of(answer))
@@ -310,16 +374,11 @@ class Ownership:
 
     async def _delete(self, claims: Sequence[tuple[bytes, int]]) -> dict[tuple[bytes, int], None]:
         """Return the claims that are certainly gone. A changed key keeps the others from being deleted."""
-        answer = await self._client.transact(release(claims))
+        answer = await self._session.transact(release(claims))
         return dict.fromkeys(claims) if answer.succeeded or len(claims) == 1 else {}
 
     def renounce(self) -> None:
         """Drop all claims, because their incarnation has ended."""
         self._claims.clear()
         self._releases.clear()
-
-
-def _pairs(answer: TxnResponse) -> dict[bytes, KeyValue]:
-    """Return the keys that a transaction has read and found."""
-    ranges = (response.response_range for response in answer.responses)
-    return {pair.key: pair for found in ranges if found is not None for pair in found.kvs}
+        self._session.reset()

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.directory.etcd.keys import Member
     from orbit_net._cluster.directory.etcd.settings import EtcdSettings
-    from orbit_net._cluster.directory.incarnation import ActorClaim
+    from orbit_net._cluster.directory.incarnation import ActorClaim, Incarnation
     from orbit_net._cluster.directory.placement import Placement
     from orbit_net._cluster.directory.resolver import NodeChange
     from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeLease
@@ -310,13 +310,30 @@ class EtcdNodeResolver(Openable):
 
         Raises :class:`LeaseExpired` if the node has no lease, and :class:`OrbitTimeout` if etcd is unreachable.
         """
+        incarnation = self._valid_incarnation()
+        return None if incarnation is None else await self._ownership.claim(reference, incarnation)
+
+    async def _resolve_for_routing(self, reference: AddressableReference) -> NodeId:
+        """Like :meth:`resolve_addressable`, but without Raft if the actor has an owner. ``Lookup`` calls it."""
+        self._check()
+        return await self._ownership.resolve_for_routing(reference)
+
+    async def _claim_for_routing(self, reference: AddressableReference, *, is_expected: bool) -> ActorClaim | None:
+        """Like :meth:`claim`, but usually without Raft. ``Lookup`` calls it."""
+        incarnation = self._valid_incarnation()
+        if incarnation is None:
+            return None
+        return await self._ownership.claim_for_routing(reference, incarnation, is_expected=is_expected)
+
+    def _valid_incarnation(self) -> Incarnation | None:
+        """Return this node's incarnation, or None if the resolver only does lookups. Raises :class:`LeaseExpired`."""
         self._check()
         if self._membership is None:
             return None
         incarnation = self._membership.incarnation
         if incarnation is None or incarnation.is_over(anyio.current_time()):
             raise LeaseExpired(f"the node {self._membership.node.id} has no lease and cannot host actors")
-        return await self._ownership.claim(reference, incarnation)
+        return incarnation
 
     def has_room(self, active: int) -> bool:
         """Return whether this node has capacity for another actor in addition to ``active`` ones."""

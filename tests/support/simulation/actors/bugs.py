@@ -17,6 +17,7 @@ from orbit_net._cluster.directory.etcd import ownership
 from orbit_net._cluster.directory.etcd.membership import Membership
 from orbit_net._cluster.directory.etcd.ownership import Ownership
 from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver
+from orbit_net._cluster.directory.etcd.session import DirectorySession
 from orbit_net._cluster.directory.incarnation import Incarnation
 from support.mutation import Bug
 
@@ -57,9 +58,15 @@ BUGS = {
         Membership, "register", "await self._free(held)", "pass", seed=5
     ),
     # --- fences and claims
-    "the fence is that of the node": Bug(Ownership, "claim", "offset + pair.mod_revision", "incarnation.lease"),
+    "the fence is that of the node": Bug(Ownership, "_hold", "offset + pair.mod_revision", "incarnation.lease"),
     "an actor given to an earlier life is run": Bug(
-        Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=46
+        Ownership, "_claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=46
+    ),
+    "a serializable read claims the actor of another node": Bug(
+        Ownership, "claim_for_routing", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=2
+    ),
+    "a serializable read below the floor is accepted": Bug(
+        DirectorySession, "_read", "if revision < floor:", "if False:"
     ),
     "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
     "an actor is given away that somebody has": Bug(
