@@ -325,6 +325,17 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         places and claims the actor. A durable actor also loads its state then, and saves it in both calls.""",
         {title: partial(_first_call, work) for title, work in _CALLERS.items()},
     ),
+    "raft-messages": (
+        "Raft messages per actor call",
+        """Requests and responses between three nodes with the Raft directory, for consecutive calls from a follower.
+        One write takes four. The further node is the other follower, which calls active actors for the first time.
+        The figures include a heartbeat each second.""",
+        {
+            "durable call": _value("durable", ["messages"], ""),
+            "stateless first call": _value("first", ["messages"], ""),
+            "first call from a further node": _value("further", ["messages"], ""),
+        },
+    ),
     "raft": (
         "Raft",
         "Writes of 100 bytes per second, to the leader of three nodes that sync their logs. Here, higher is better.",

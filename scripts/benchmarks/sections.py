@@ -205,6 +205,13 @@ SECTIONS = {
         stretch=2,
         apart=True,
     ),
+    "raft-messages": Section(
+        ("durable", "first", "further"),
+        _loops("orbit_net", "raft_messages", argument="3"),
+        apart=True,
+        timed=False,
+        warms_up=False,
+    ),
     "raft": Section(
         ("one", "many"),
         [
