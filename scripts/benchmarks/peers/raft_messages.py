@@ -8,6 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count, islice
 from unittest.mock import patch
 
+import anyio
+
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net.node import NodeConfig, OrbitNode
 
@@ -50,6 +52,7 @@ async def connect(_: str) -> AsyncGenerator[Workloads, None]:
 
     peers = free_addresses("abc")
     async with AsyncExitStack() as stack:
+        running = stack.enter_context(anyio.CancelScope())
         data, nodes = stack.enter_context(tempfile.TemporaryDirectory()), []
         for name, address in peers.items():
             settings = {"name": name, "listen": address, "data": f"{data}/{name}"}
@@ -63,3 +66,4 @@ async def connect(_: str) -> AsyncGenerator[Workloads, None]:
             await _messages_per_call(node, Stateless, islice(new_keys, _WARM_UP))
         follower, other_follower = (node for node in nodes if not node.raft.is_leader())
         yield {"durable": durable, "first": first, "further": further}
+        running.cancel()  # a drain would wait for the majority that it ends

@@ -46,6 +46,7 @@ from orbit_net._cluster.directory.etcd.batcher import Batcher
 from orbit_net._cluster.directory.etcd.client import revision_of
 from orbit_net._cluster.directory.etcd.fencing import decode_offset
 from orbit_net._cluster.directory.etcd.keys import pairs_of, read_serializable
+from orbit_net.proto.etcdserverpb.services import KvStub
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.directory.etcd.client import EtcdClient
+    from orbit_net.client import CallOptions, Channel
     from orbit_net.proto.etcdserverpb import TxnRequest, TxnResponse
 
 
@@ -93,12 +95,19 @@ class DirectorySession:
         return await self._reading.submit(actor, len(actor))
 
     async def _read(self, actors: Sequence[bytes]) -> dict[bytes, Snapshot | None]:
+        request = read_serializable([*actors, self._fence])
+
+        async def once(channel: Channel, options: CallOptions) -> tuple[int, dict[bytes, KeyValue]]:
+            # Return no header. The client would wait until the node's own member has applied its revision, and the
+            # leader sends that member the commit index of another node's write only up to two ticks later.
+            answer = await KvStub(channel).txn(request, **options)
+            return revision_of(answer), pairs_of(answer)
+
         floor = self._floor  # what arrives during the read is concurrent with it
-        answer = await self.transact(read_serializable([*actors, self._fence]))
-        revision = revision_of(answer)
+        revision, found = await self._client.ask(once)
         if revision < floor:
             return dict.fromkeys(actors)
-        found = pairs_of(answer)
+        self.advance(revision)
         stored = found.get(self._fence, KeyValue())
         offset = decode_offset(stored.value)
         return {actor: Snapshot(found.get(actor), revision, offset, stored.mod_revision) for actor in actors}
