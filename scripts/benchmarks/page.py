@@ -327,9 +327,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "raft-messages": (
         "Raft messages per actor call",
-        """Requests and responses between three nodes with the Raft directory, for consecutive calls from a follower.
-        One write takes four. The further node is the other follower, which calls active actors for the first time.
-        The figures include a heartbeat each second.""",
+        """Requests and responses between three nodes with the Raft directory, as the median of consecutive calls from
+        a follower. One write takes four. The further node is the other follower, which calls active actors.""",
         {
             "durable call": _value("durable", ["messages"], ""),
             "stateless first call": _value("first", ["messages"], ""),

@@ -6,6 +6,7 @@ import tempfile
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count, islice
+from statistics import median
 from unittest.mock import patch
 
 import anyio
@@ -17,20 +18,21 @@ from ..workloads import Figures, Workloads
 from .activation import free_addresses
 from .durable import Counter, Stateless
 
-_CALLS = 200
-"""Enough that the nodes' heartbeats and polls add little to the figure of a call."""
+_CALLS = 100
 _WARM_UP = 20
 """Enough that each node has claimed an actor, and has a link to each other node."""
 _RAFT = {"election_timeout": [2.5, 4], "heartbeat_interval": 1, "tick": 0.25}
 
 
 async def _messages_per_call(node: OrbitNode, actor_class: type, keys: Iterable[int]) -> Figures:
-    calls = 0
+    """Return the median, which leaves out the heartbeats and the polls for reminders that coincide with a few calls."""
+    counts = []
     with patch.object(Driver, "receive", autospec=True, side_effect=Driver.receive) as receive:
         for key in keys:
+            receive.reset_mock()
             await node.actors.actor(actor_class, key).add(1)
-            calls += 1
-    return {"messages": receive.call_count / calls}
+            counts.append(receive.call_count)
+    return {"messages": median(counts)}
 
 
 @asynccontextmanager

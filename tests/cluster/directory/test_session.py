@@ -12,7 +12,7 @@ from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.keyspace.core.request_checks import check_txn, operations_of
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.messaging import current_invocation
-from orbit_net.model import AddressableReference, NodeId, key_of
+from orbit_net.model import AddressableReference, NodeId, NodeStatus, key_of
 from orbit_net.observe import InvocationRerouted, InvocationRetried, LookupEnded, LookupStarted, OwnerChanged
 from orbit_net.proto.etcdserverpb import PutRequest
 from support.etcd_store import is_serializable
@@ -188,12 +188,36 @@ async def test_call_reaches_an_actor_that_a_stalled_member_has_on_its_former_hos
 
 
 @pytest.mark.slow
+async def test_lookup_after_a_failed_attempt_is_linearizable():
+    async with running() as cluster:
+        c, actor = cluster.lookup("c"), cluster.actor_for(A)
+        await c.resolve_addressable(actor)
+        await anyio.wait_all_tasks_blocked()
+        cluster.stall()
+        await cluster.lookup("a").resolve_elsewhere(actor, [A])
+        c.forget(actor)
+        assert await c.resolve_addressable(actor) == B
+
+
+@pytest.mark.slow
+async def test_owner_under_a_lease_that_has_ended_is_not_taken_from_a_stalled_member():
+    async with running() as cluster:
+        actor, revision = cluster.actor_for(A), cluster.store.revision
+        await cluster.lookup("a").resolve_addressable(actor)
+        cluster.store.lag = lambda: cluster.store.revision - revision - 1
+        cluster.nodes["c"].directory._ownership.see = lambda *_: None  # so the floor stays low
+        await cluster.nodes["a"].directory.set_status(NodeStatus.STOPPED)
+        await anyio.wait_all_tasks_blocked()
+        assert await cluster.lookup("c").resolve_addressable(actor) == B
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("stalls", [False, True])
 async def test_calls_have_the_results_and_events_of_linearizable_lookups(stalls):
     async def history(*, linearizable):
         async with running() as cluster:
             for node in cluster.nodes.values() if linearizable else ():
-                node.directory.claim = node.directory.claim
+                node.directory.claim = node.directory.claim  # a replaced method is always called
             displaced = cluster.actor_for(A)
             await cluster.lookup("b").resolve_elsewhere(displaced, [A])
             if stalls:

@@ -1,7 +1,7 @@
 """Computes actor fencing tokens that keep growing when etcd is restored from a backup or rebuilt. No I/O.
 
 A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so no clock
-is involved in the order of tokens while the directory lasts. A node that takes ownership of an actor also raises the
+is involved in the order of tokens while the directory lasts. A node that places or claims an actor also raises the
 offset, so that the *level* (offset plus current revision) follows the wall clock in microseconds. After a restore the
 level is behind the clock, and the next such update lifts it above every token that was issued before.
 """

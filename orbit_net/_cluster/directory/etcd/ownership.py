@@ -52,7 +52,7 @@ class Ownership:
     """Places actors on ``members`` and caches up to ``max_cached`` owners. ``sync`` reloads the members.
 
     An actor's key is attached to its owner's lease, so it identifies one incarnation of that node, and only that one
-    may run the actor. The methods for routing avoid Raft where they can; :mod:`session` explains why that is safe.
+    may run the actor. Routing finds and claims actors without Raft; :mod:`session` explains why that is safe.
     """
 
     def __init__(
@@ -125,35 +125,20 @@ class Ownership:
 
     # --- placing ---------------------------------------------------------------------------------
 
-    async def resolve_for_routing(self, reference: AddressableReference) -> NodeId:
-        """Like :meth:`resolve`, but first read without Raft. The owner may be as stale as a cached one."""
-        if self.cached(reference) is None and reference not in self._doubted:
-            snapshot = await self._session.read(self._keys.actor(reference))
-            if snapshot is not None:
-                self._learn(reference, snapshot)
-        return await self.resolve(reference)
+    async def resolve(
+        self, reference: AddressableReference, without: Collection[NodeId] = (), *, reads_first: bool = False
+    ) -> NodeId:
+        """Return an actor's owner. An unowned actor is first placed on a node that is not in ``without``.
 
-    def _learn(self, reference: AddressableReference, snapshot: Snapshot) -> None:
-        """Cache the owner in a snapshot, or prepare the placement of an actor that has none."""
-        if snapshot.pair is not None:
-            owner = decode_owner(snapshot.pair.value)
-            # A concurrent lookup may have cached a newer owner, or found this one to be wrong.
-            if owner is not None and self.cached(reference) is None and reference not in self._doubted:
-                self._owners[reference] = owner, snapshot.pair.lease
-        elif self._level:  # only a node that has issued tokens applies its clock to them
-            offset = refreshed_offset(snapshot.offset, snapshot.revision, now=time.time())
-            if offset is not None:
-                self._offset_update = OffsetUpdate(self._keys.fence, offset, snapshot.offset_revision)
-
-    async def resolve(self, reference: AddressableReference, without: Collection[NodeId] = ()) -> NodeId:
-        """Return an actor's owner. An unowned actor is first placed on a node that is not in ``without``."""
+        With ``reads_first``, an owner is found without Raft, and may be as stale as a cached one.
+        """
         # Retry if the membership changes during a placement.
         for _ in range(_PLACEMENTS):
             owner = self.cached(reference)
             if owner is not None:
                 self._owners.move_to_end(reference)
                 return owner
-            found = await self._place(reference, without)
+            found = await self._place(reference, without, reads_first=reads_first)
             if found is not None:
                 self._owners[reference] = found
                 self._doubted.pop(reference, None)
@@ -164,7 +149,9 @@ class Ownership:
         infos = [member.info for member in self._members]
         return [info.id for info in infos if info.id not in without and can_host(info, reference, self._placement)]
 
-    async def _place(self, reference: AddressableReference, without: Collection[NodeId]) -> tuple[NodeId, int] | None:
+    async def _place(
+        self, reference: AddressableReference, without: Collection[NodeId], *, reads_first: bool
+    ) -> tuple[NodeId, int] | None:
         """Return the owner and its lease, placing the actor if needed. Returns None if the membership has changed."""
         actor, members = self._keys.actor(reference), self._members
         owner = choose(reference, self.prefer(self._hosts(reference, without)))
@@ -174,6 +161,10 @@ class Ownership:
             if found is None and not self._hosts(reference, without):
                 raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
             return found
+        if reads_first and reference not in self._doubted:
+            found = await self._read_owner(actor)
+            if found is not None:
+                return found
         node = self._keys.node(member.info.id)
         assignment = Assignment(actor, str(member.info.id).encode(), member.lease, node, member.revision)
         try:
@@ -197,6 +188,28 @@ class Ownership:
         elif there is None and changed is not None:
             members.see(changed)
         return self._owner_in(there, reference)
+
+    async def _read_owner(self, actor: bytes) -> tuple[NodeId, int] | None:
+        """Return the owner and its lease, if a read without Raft shows one that is registered under that lease."""
+        snapshot = await self._session.read(actor)
+        if snapshot is None:
+            return None
+        if snapshot.pair is None:
+            self._prepare_offset_update(snapshot)
+            return None
+        owner = decode_owner(snapshot.pair.value)
+        member = None if owner is None else self._members.get(owner)
+        if member is None or member.lease != snapshot.pair.lease:
+            return None
+        return member.info.id, member.lease
+
+    def _prepare_offset_update(self, snapshot: Snapshot) -> None:
+        """Let the next placement raise the offset of fencing tokens if that is due, which saves its claim a write."""
+        if not self._level:  # only a node that has issued tokens applies its clock to them
+            return
+        offset = refreshed_offset(snapshot.offset, snapshot.revision, now=time.time())
+        if offset is not None:
+            self._offset_update = OffsetUpdate(self._keys.fence, offset, snapshot.offset_revision)
 
     async def _find(self, actors: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
         """Return the keys of actors that no known node can host, and reload the members if one has no owner.

@@ -316,7 +316,7 @@ class EtcdNodeResolver(Openable):
     async def _resolve_for_routing(self, reference: AddressableReference) -> NodeId:
         """Like :meth:`resolve_addressable`, but without Raft if the actor has an owner. ``Lookup`` calls it."""
         self._check()
-        return await self._ownership.resolve_for_routing(reference)
+        return await self._ownership.resolve(reference, reads_first=True)
 
     async def _claim_for_routing(self, reference: AddressableReference, *, is_expected: bool) -> ActorClaim | None:
         """Like :meth:`claim`, but usually without Raft. ``Lookup`` calls it."""
