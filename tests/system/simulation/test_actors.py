@@ -9,7 +9,7 @@ import pytest
 
 from support.seeding import seed_randomness
 from support.simulation import InvariantViolation
-from support.simulation.actors.bugs import BUGS, STATIC
+from support.simulation.actors.bugs import BUGS, LINEARIZABLE, STATIC
 from support.simulation.actors.durable.bugs import DURABLE_BUGS, UNFENCED
 from support.simulation.actors.run import run, simulate
 from support.simulation.runs import assert_detected, assert_deterministic
@@ -88,12 +88,13 @@ def test_actor_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch
 @pytest.mark.parametrize("name", BUGS)
 def test_actor_simulation_finds_every_injected_bug(monkeypatch, name):
     BUGS[name].inject(monkeypatch)
-    assert_detected(partial(simulate, static=BUGS[name].variant == STATIC), BUGS[name])
+    variant = BUGS[name].variant
+    assert_detected(partial(simulate, static=variant == STATIC, linearizable=variant == LINEARIZABLE), BUGS[name])
 
 
 @pytest.mark.slow
 def test_durable_actors_apply_each_acknowledged_operation_once():
-    counts = simulate(3, 15, durable=True).count()
+    counts = simulate(5, 15, durable=True).count()
     assert counts["answered"] > 50
     assert min(counts["transactions"], counts["reminders"]) > 5
 
@@ -102,7 +103,7 @@ def test_durable_actors_apply_each_acknowledged_operation_once():
 def test_actor_simulation_finds_an_injected_unfenced_save(monkeypatch):
     DURABLE_BUGS[UNFENCED].inject(monkeypatch)
     with pytest.raises(InvariantViolation):
-        simulate(DURABLE_BUGS[UNFENCED].seed, durable=True)
+        simulate(DURABLE_BUGS[UNFENCED].seed, durable=True, linearizable=True)
 
 
 @pytest.mark.stress
@@ -110,4 +111,4 @@ def test_actor_simulation_finds_an_injected_unfenced_save(monkeypatch):
 @pytest.mark.parametrize("name", DURABLE_BUGS)
 def test_every_injected_bug_of_durable_actors_is_found(monkeypatch, name):
     DURABLE_BUGS[name].inject(monkeypatch)
-    assert_detected(partial(simulate, durable=True), DURABLE_BUGS[name])
+    assert_detected(partial(simulate, durable=True, linearizable=True), DURABLE_BUGS[name])

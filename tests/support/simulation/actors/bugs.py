@@ -21,10 +21,12 @@ from orbit_net._cluster.directory.etcd.session import DirectorySession
 from orbit_net._cluster.directory.incarnation import Incarnation
 from support.mutation import Bug
 
-__all__ = ["BUGS", "STATIC", "Bug"]
+__all__ = ["BUGS", "LINEARIZABLE", "STATIC", "Bug"]
 
 STATIC = "static"
 """The variant of the bugs that only a static directory has."""
+LINEARIZABLE = "linearizable"
+"""The variant of the rare bugs whose seeds are recorded without serializable reads."""
 
 BUGS = {
     # --- leases and their safe time
@@ -32,30 +34,31 @@ BUGS = {
         Activation, "is_lost", "if self.claim is None or", "if True or self.claim is None or"
     ),
     "queued turns run before anything looks at the clock": Bug(
-        Activation, "_run_turns", "(leased and self.is_lost())", "(leased and self.phase is Phase.LOST)", seed=2
+        Activation, "_run_turns", "(leased and self.is_lost())", "(leased and self.phase is Phase.LOST)", seed=4
     ),
-    "what runs when the lease is lost goes on": Bug(Activation, "is_lost", "self._life.cancel()", "pass"),
+    "what runs when the lease is lost goes on": Bug(Activation, "is_lost", "self._life.cancel()", "pass", seed=4),
     "the value of a lost activation is told": Bug(
         PlainRunner, "run", "activation.claim is not None and activation.is_lost()", "False", seed=10
     ),
     "a lost activation writes its state once more": Bug(
         Activation, "_shutdown_step", "if self.is_lost():", "if False:"
     ),
-    "the safe time has no margin": Bug(Membership, "_safe", "(1 - _MARGIN)", "1"),
+    "the safe time has no margin": Bug(Membership, "_safe", "(1 - _MARGIN)", "1", seed=12),
     "the safe time is counted from the answer": Bug(
         Membership,
         "_renew",
         "incarnation.prolong(self._safe(asked))",
         "incarnation.prolong(self._safe(anyio.current_time()))",
-        seed=52,
+        LINEARIZABLE,
+        seed=61,
     ),
-    "a lease is renewed only once": Bug(Incarnation, "prolong", "self.until = until", "pass", seed=2),
-    "a lost lease is forgotten": Bug(Membership, "_end", "self._old.add(self.incarnation.lease)", "pass"),
+    "a lease is renewed only once": Bug(Incarnation, "prolong", "self.until = until", "pass", seed=3),
+    "a lost lease is forgotten": Bug(Membership, "_end", "self._old.add(self.incarnation.lease)", "pass", seed=3),
     "a new life waits for the lease of the one before": Bug(
-        EtcdNodeResolver, "join", "take_over=True", "take_over=False", seed=4
+        EtcdNodeResolver, "join", "take_over=True", "take_over=False", seed=6
     ),
     "the actors of the life before stay where they were": Bug(
-        Membership, "register", "await self._free(held)", "pass", seed=5
+        Membership, "register", "await self._free(held)", "pass", seed=7
     ),
     # --- fences and claims
     "the fence is that of the node": Bug(Ownership, "_hold", "offset + pair.mod_revision", "incarnation.lease"),
@@ -70,7 +73,7 @@ BUGS = {
     ),
     "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
     "an actor is given away that somebody has": Bug(
-        ownership, "place", "_unchanged(expected)", "_unchanged(expected[len(assignments) :])"
+        ownership, "place", "_unchanged(expected)", "_unchanged(expected[len(assignments) :])", seed=3
     ),
     # --- deactivation
     "the place is given up before the last write": Bug(
@@ -78,15 +81,17 @@ BUGS = {
         "run",
         'await self._shutdown_step("on_deactivate", deactivate)',
         'await release(self.reference); await self._shutdown_step("on_deactivate", deactivate)',
+        LINEARIZABLE,
+        seed=2,
     ),
     "the place of a deactivated actor is kept": Bug(
         Activation, "run", 'await self._shutdown_step("the release", partial(release, self.reference))', "pass"
     ),
     "a closing actor takes further turns": Bug(
-        Activation, "add", "if self.phase is _ALIVE:", "if self.phase is not Phase.LOST:", seed=16
+        Activation, "add", "if self.phase is _ALIVE:", "if self.phase is not Phase.LOST:", LINEARIZABLE, seed=16
     ),
     "what came for a closing actor is forgotten": Bug(
-        ActorServer, "_run_activation", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=2
+        ActorServer, "_run_activation", "self._redeliver(turn.invocation, turn.reply_to)", "pass"
     ),
     # --- the static directory
     "a stand-in keeps the actors of a node that has returned": Bug(
@@ -102,10 +107,10 @@ BUGS = {
     "a method that may have run is asked again": Bug(
         invoker, "_outcome", "if idempotent and isinstance(error", "if isinstance(error"
     ),
-    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=2),
-    "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:", seed=5),
+    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=3),
+    "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:", seed=6),
     "a repeated invocation is called not carried out": Bug(
-        Invoker, "_deliver", "may_have_run = may_have_run or pending.may_have_run", "pass"
+        Invoker, "_deliver", "may_have_run = may_have_run or pending.may_have_run", "pass", seed=11
     ),
     # --- chains and deadlines that travel
     "the chain does not travel": Bug(Invoker, "_send", "callers=chain_of(caller)", "callers=()"),

@@ -24,10 +24,15 @@ class Cluster:
     """A context manager for the cluster. ``members`` has the actor hosts and the client-only node ``z``."""
 
     member_class, clients_class, faults_class = Member, Clients, ActorFaults
+    provokes_stale_claims = True
+    """Whether a run has calls through gateways, and the fault ``churn``."""
 
-    def __init__(self, seed, variant=None, *, static=False):
+    def __init__(self, seed, variant=None, *, static=False, linearizable=False):
         self.world = world = World(seed)
-        self.variant = variant = variant or Variant.of(world.random, static=static)
+        self.linearizable = linearizable
+        if linearizable:
+            self.provokes_stale_claims = False
+        self.variant = variant = variant or Variant.of(world.random, static=static, gateways=self.provokes_stale_claims)
         world.network.conditions = variant.network
         self.calm = False
         self._set_up_storage()

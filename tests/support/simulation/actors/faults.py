@@ -30,7 +30,7 @@ class ActorFaults(Faults):
             *[self.cut_from_others] * 2,
             self.reset,
             self.deactivate,
-            *[self.churn] * 2,
+            *([self.churn] * 2 if cluster.provokes_stale_claims else ()),
             self.compact,
             self.drift,
             self.step_wall,

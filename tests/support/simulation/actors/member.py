@@ -24,15 +24,20 @@ class LinearizableResolver(EtcdNodeResolver):
 
 
 class GatewayResolver(EtcdNodeResolver):
-    """Sends each call to any host and names no lease, as clients and Orbit-RS do. That host must find the owner."""
+    """Sends each call to any host and names no lease, as clients and Orbit-RS do. That host must find the owner.
 
-    def __init__(self, random, *arguments, **options):
+    It stops after the faults: the final checks require that a cancellation reaches the actor, and none is forwarded.
+    """
+
+    def __init__(self, cluster, *arguments, **options):
         super().__init__(*arguments, **options)
-        self._random = random
+        self._cluster = cluster
 
     async def resolve_addressable(self, reference):
         hosts = [info.id for info in self.nodes if can_host(info, reference)]
-        return self._random.choice(hosts) if hosts else await super().resolve_addressable(reference)
+        if self._cluster.calm or not hosts:
+            return await super().resolve_addressable(reference)
+        return self._cluster.world.random.choice(hosts)
 
     def incarnation_of(self, node_id):
         return 0
@@ -67,8 +72,8 @@ class Member:
             return nullcontext(StaticNodeResolver([one.info for one in cluster.members.values()], local=self.info.id))
         kinds = {"c": LinearizableResolver}
         if cluster.variant.uses_gateways:
-            kinds["z"] = partial(GatewayResolver, cluster.world.random)
-        kind = kinds.get(self.host.name, EtcdNodeResolver)
+            kinds["z"] = partial(GatewayResolver, cluster)
+        kind = kinds.get(self.host.name, LinearizableResolver if cluster.linearizable else EtcdNodeResolver)
         return kind(Etcd.addresses, settings=cluster.variant.etcd, connector=connect)
 
     def _register(self, node):

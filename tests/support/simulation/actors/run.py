@@ -19,11 +19,15 @@ _DURABLE = (
 )
 
 
-def simulate(seed, seconds=SECONDS, *, static=False, durable=False):
-    """Simulate one seed and return the cluster. Exceptions carry the trace and a replay command."""
+def simulate(seed, seconds=SECONDS, *, static=False, durable=False, linearizable=False):
+    """Simulate one seed and return the cluster. Exceptions carry the trace and a replay command.
+
+    With ``linearizable`` no node makes serializable reads. Bugs that few seeds show, and that do not depend on such
+    reads, are recorded so: a change of those reads then does not move their seeds.
+    """
     kind = DurableCluster if durable else Cluster
     with (
-        kind(seed, static=static) as cluster,
+        kind(seed, static=static, linearizable=linearizable) as cluster,
         annotate_failure(cluster.world, f"replay: make sim-actors SEED={seed} RUNS=1"),
     ):
         cluster.run(seconds)

@@ -41,12 +41,12 @@ class Variant:
     links: LinkSettings = _LINKS
 
     @classmethod
-    def of(cls, random, *, static=False):
+    def of(cls, random, *, static=False, gateways=True):
         """Generate a random variant."""
         idle = random.choice([0.5, 4.0, 300.0])
         return cls(
             static=static,
-            uses_gateways=not static and random.random() < 0.5,
+            uses_gateways=gateways and not static and random.random() < 0.5,
             nodes=random.choice([2, 3, 4]),
             network=Conditions(loss=random.choice([0.0, 0.0, 0.05]), spread=random.choice([0.001, 0.001, 0.05])),
             trouble=random.choice([0.5, 1.0, 1.5]),

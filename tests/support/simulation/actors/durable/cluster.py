@@ -129,6 +129,7 @@ class DurableCluster(Cluster):
     """Nodes with leases that share one store."""
 
     member_class, clients_class, faults_class = WalletMember, WalletClients, StoreFaults
+    provokes_stale_claims = False
 
     def _set_up_storage(self):
         self.ledger = Ledger(self.world)
