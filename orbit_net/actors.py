@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
-from orbit_net._cluster.node.cluster_client import ClusterClient, connect
+from orbit_net._cluster.node.client.cluster_client import ClusterClient, connect
 from orbit_net.messaging import (
     ActorNode,
     ActorProxy,

@@ -5,15 +5,14 @@ from typing import TYPE_CHECKING
 from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.node.config_errors import (
+    from orbit_net._cluster.node.configuration.config import NodeConfig
+    from orbit_net._cluster.node.configuration.errors import (
         ConfigIssue,
         ConfigurationMistake,
         ConfigurationMistakes,
         ConfigValidationError,
     )
-    from orbit_net._cluster.node.orbit_node import OrbitNode, current_node
-    from orbit_net._cluster.node.sections import (
+    from orbit_net._cluster.node.configuration.sections import (
         DirectorySettings,
         DrainLimits,
         NodeSettings,
@@ -21,19 +20,20 @@ if TYPE_CHECKING:
         StateSettings,
         TelemetrySettings,
     )
+    from orbit_net._cluster.node.orbit_node import OrbitNode, current_node
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._cluster.node.config": ["NodeConfig"],
-            "orbit_net._cluster.node.config_errors": [
+            "orbit_net._cluster.node.configuration.config": ["NodeConfig"],
+            "orbit_net._cluster.node.configuration.errors": [
                 "ConfigIssue",
                 "ConfigValidationError",
                 "ConfigurationMistakes",
                 "ConfigurationMistake",
             ],
             "orbit_net._cluster.node.orbit_node": ["OrbitNode", "current_node"],
-            "orbit_net._cluster.node.sections": [
+            "orbit_net._cluster.node.configuration.sections": [
                 "DirectorySettings",
                 "DrainLimits",
                 "NodeSettings",

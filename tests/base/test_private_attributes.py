@@ -298,7 +298,7 @@ def test_anyio_keeps_its_asyncio_backend_in_a_private_module():
 @relies_on("_overlapped", "_winapi")
 @pytest.mark.skipif(sys.platform != "win32", reason="not applicable: only Windows has these modules")
 def test_windows_modules_can_accept_a_connection_and_wait_for_a_process():
-    """_base/aio/overlapped.py accepts connections; _cluster/node/reloader.py waits for its parent."""
+    """_base/aio/overlapped.py accepts connections; _tools/cli/node/reloader.py waits for its parent."""
     assert callable(import_module("_overlapped").Overlapped(0).AcceptEx)
     assert {"OpenProcess", "SYNCHRONIZE", "WaitForSingleObject", "INFINITE"} <= vars(import_module("_winapi")).keys()
 

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_net import client, errors, net, orbit_rs
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords, renamed_names
-from orbit_net._cluster.node import keys, sources
+from orbit_net._cluster.node.configuration import keys, sources
 from orbit_net._tools.cli import command_group
 from orbit_net._tools.cli.application import COMMANDS
 from support.api_check import apply_exemptions, find_breaks, read_lines

@@ -12,7 +12,7 @@ from administration.cluster import Cluster
 
 import orbit_net
 from orbit_net._base.aio.gather import gather
-from orbit_net._cluster.node.store_record import recorded_identity
+from orbit_net._cluster.node.store.record import recorded_identity
 from orbit_net.actors import connect
 from support import upgrade_app
 from support.releases import COMMITS, check_out

@@ -195,6 +195,6 @@ def flags_in(text):
 
 def config_lines():
     """Return the lines about the keys of a node's configuration."""
-    from orbit_net._cluster.node.keys import KEYS
+    from orbit_net._cluster.node.configuration.keys import KEYS
 
     return [f"config\t{key.name}\t{key.variable}" for key in KEYS.values()]

@@ -8,7 +8,7 @@ from itertools import count
 import anyio
 import pytest
 
-from orbit_net._cluster.node.state import new_store
+from orbit_net._cluster.node.store.backend import new_store
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
 from orbit_net.directory import EtcdClient

@@ -72,7 +72,7 @@ REQUIRED = {
     "_base/aio/backend.py": {"_cancel_status", "_enter_task", "_is_coroutine", "_leave_task", "_set_running_loop"},
     # Python, on Windows.
     "_base/aio/overlapped.py": {"_overlapped"},
-    "_cluster/node/reloader.py": {"_winapi"},
+    "_tools/cli/node/reloader.py": {"_winapi"},
     # Python: after a fork, and _register_atexit only on 3.12.
     "_base/fork.py": {"_at_fork_reinit"},
     "_rpc/sync/loops.py": {"_register_atexit"},

@@ -107,7 +107,7 @@ def test_grpcio_client_imports_no_server_and_aio_only_on_access():
 
 @pytest.mark.slow
 def test_importing_a_node_loads_no_optional_dependency():
-    loaded = loaded_by("from orbit_net.node import NodeConfig, OrbitNode; import orbit_net._cluster.node.program")
+    loaded = loaded_by("from orbit_net.node import NodeConfig, OrbitNode; import orbit_net._tools.cli.node.program")
     assert among(loaded, ["typer", "rich", "orbit_net._tools", "prometheus_client", "trio"]) == []
 
 

@@ -18,7 +18,7 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 
 from orbit_net._base.aio.overlapped import OverlappedAcceptor, running_proactor
-from orbit_net._cluster.node.kinds import FilePath
+from orbit_net._cluster.node.configuration.kinds import FilePath
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.files import CustomSyncFiles, full_sync
 from orbit_net._cluster.wal.record_log import RecordLog

@@ -21,7 +21,7 @@ from orbit_net.model import NodeStatus
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.node.members import Members
     from orbit_net.directory import ActorClaim, EtcdNodeResolver, NodeChange
     from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo

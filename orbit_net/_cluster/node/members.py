@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from orbit_net._cluster.directory.etcd.settings import OwnMember
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
 
 
 class Members:

@@ -20,10 +20,10 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._cluster.actors.actor_type import is_typed
 from orbit_net._cluster.node.checks import publish_checks
-from orbit_net._cluster.node.client_gate import ClientGate, warn_if_unprotected
-from orbit_net._cluster.node.config import NodeConfig
+from orbit_net._cluster.node.configuration.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
-from orbit_net._cluster.node.join_gate import JoinGate
+from orbit_net._cluster.node.gates.client_gate import ClientGate, warn_if_unprotected
+from orbit_net._cluster.node.gates.join_gate import JoinGate
 from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
 from orbit_net._cluster.node.reach.monitor import ReachMonitor
@@ -33,8 +33,8 @@ from orbit_net._cluster.node.report import LinkStates
 from orbit_net._cluster.node.schemas import check_schemas, schemas_of, watch_schemas
 from orbit_net._cluster.node.shutdown import Shutdown
 from orbit_net._cluster.node.standby import Standby
-from orbit_net._cluster.node.state import StoreKind
 from orbit_net._cluster.node.state_service import StateService
+from orbit_net._cluster.node.store.backend import StoreKind
 from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder

@@ -10,8 +10,8 @@ from orbit_net._cluster.directory.etcd.resolver import prefer_hosts
 from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
 from orbit_net._cluster.node.members import Members
 from orbit_net._cluster.node.reach.state import ReachState
-from orbit_net._cluster.node.state import NodeStore
-from orbit_net._cluster.node.unhosted import UnhostedTypes
+from orbit_net._cluster.node.store.backend import NodeStore
+from orbit_net._cluster.node.store.unhosted import UnhostedTypes
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net.client import ChannelSettings
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from orbit_net._cluster.actors.node import ActorParts
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.node.features import Feature
     from orbit_net.telemetry import Metrics
 

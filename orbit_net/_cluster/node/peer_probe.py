@@ -10,7 +10,7 @@ import anyio
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.settings import secured
 from orbit_net._cluster.directory.call_channels import CallChannels
-from orbit_net._cluster.node.store_rules import StoreClaim
+from orbit_net._cluster.node.store.rules import StoreClaim
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.observe.histogram import Histogram
     from orbit_net._cluster.node.parts import NodeParts
-    from orbit_net._cluster.node.store_guard import StoreGuard
+    from orbit_net._cluster.node.store.guard import StoreGuard
     from orbit_net.telemetry.registry import Readings
 
 

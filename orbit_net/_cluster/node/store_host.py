@@ -18,8 +18,8 @@ from orbit_net._cluster.directory.placement import can_host
 from orbit_net._cluster.node.directories import JoinedDirectory
 from orbit_net._cluster.node.peer_probe import peer_channels, peer_stores, store_reports
 from orbit_net._cluster.node.schemas import schemas_of
-from orbit_net._cluster.node.store_guard import HostActions
-from orbit_net._cluster.node.store_rules import Outage, next_outage, outage_grace
+from orbit_net._cluster.node.store.guard import HostActions
+from orbit_net._cluster.node.store.rules import Outage, next_outage, outage_grace
 from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.directory.call_channels import CallChannels
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.node.readiness import Readiness
-    from orbit_net._cluster.node.store_guard import StoreGuard
-    from orbit_net._cluster.node.store_rules import StoreClaim
+    from orbit_net._cluster.node.store.guard import StoreGuard
+    from orbit_net._cluster.node.store.rules import StoreClaim
 
 _log: Final = logging.getLogger("orbit_net.node")
 

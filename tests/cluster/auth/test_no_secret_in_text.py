@@ -10,7 +10,7 @@ import traceback
 import pytest
 
 from orbit_net._cluster.directory.etcd.client import EtcdClient
-from orbit_net._cluster.node.sections import SecuritySettings
+from orbit_net._cluster.node.configuration.sections import SecuritySettings
 from orbit_net._rpc.http2.metadata import encode_metadata
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.client import Channel, TlsConfig, TlsMaterial

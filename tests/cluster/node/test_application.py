@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net._cluster.node.application import call_factory, find_application, new_node, new_server
-from orbit_net._cluster.node.program import serve_lifespan
+from orbit_net._tools.cli.node.application import call_factory, find_application, new_node, new_server
+from orbit_net._tools.cli.node.program import serve_lifespan
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server

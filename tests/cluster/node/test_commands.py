@@ -20,9 +20,9 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.node.keys import KEYS
-from orbit_net._cluster.node.program import notify, watchdog_pause
-from orbit_net._cluster.node.reloader import changes, run_reloading
+from orbit_net._cluster.node.configuration.keys import KEYS
+from orbit_net._tools.cli.node.program import notify, watchdog_pause
+from orbit_net._tools.cli.node.reloader import changes, run_reloading
 from orbit_net.cli import main
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import NodeId

@@ -11,7 +11,7 @@ import pytest
 
 import orbit_net
 from orbit_net._cluster.directory.etcd.settings import LocalFirst
-from orbit_net._cluster.node.state import new_store
+from orbit_net._cluster.node.store.backend import new_store
 from orbit_net._cluster.silence import PeerKind, keepalive_for, noticing_silence
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, PacedKeepalive
 from orbit_net._rpc.transport.connection import Connection
@@ -45,7 +45,7 @@ CONNECTIONS = {
     "_cluster/directory/etcd/client.py": ["Directory", "State in etcd or the key space"],
     "_cluster/homes/directory.py": ["Homes"],
     "_cluster/keyspace/server.py": ["Key space forwarding"],
-    "_cluster/node/cluster_client.py": ["`connect()`"],
+    "_cluster/node/client/cluster_client.py": ["`connect()`"],
     "_cluster/node/peer_probe.py": ["Probes"],
     "_cluster/node/reach/probe.py": ["Probes"],
     "_cluster/raft/grpc_transport.py": ["Raft"],
@@ -142,7 +142,7 @@ def test_postgresql_probes_follow_the_transport_settings_unless_the_url_has_its_
     pytest.importorskip("pg8000")
     made = []
     monkeypatch.setattr("orbit_net._cluster.state.postgres.postgres_backend", lambda one, *_, **__: made.append(one))
-    monkeypatch.setattr("orbit_net._cluster.node.state.BatchedStore", lambda *_: None)
+    monkeypatch.setattr("orbit_net._cluster.node.store.backend.BatchedStore", lambda *_: None)
     state = {"postgres": f"postgresql://orbit@db/orbit{query}"}
     new_store(NodeConfig.load(node={"name": "a"}, state=state, transport={"keep_alive_interval": 17}))
     times = [int(made[0].parameters[f"keepalives_{name}"]) for name in ("idle", "interval", "count")]

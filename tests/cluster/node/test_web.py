@@ -7,7 +7,7 @@ import sys
 import anyio
 import pytest
 
-from orbit_net._cluster.node import application
+from orbit_net._tools.cli.node import application
 from orbit_net.cli import main
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode

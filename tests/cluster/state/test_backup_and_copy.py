@@ -8,7 +8,7 @@ import pytest
 
 from orbit_net._cluster.node import operator_service
 from orbit_net._cluster.node.backup.file import read_any_backup
-from orbit_net._cluster.node.store_record import recorded_identity
+from orbit_net._cluster.node.store.record import recorded_identity
 from orbit_net._cluster.state.copying import copy
 from orbit_net._cluster.state.identity import Identity, read_identity, update_identity
 from orbit_net._cluster.state.store import Due, Write

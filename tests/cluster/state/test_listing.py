@@ -9,7 +9,7 @@ import pytest
 
 import orbit_net.sync
 from orbit_net._cluster.node import operator_service
-from orbit_net._cluster.node.state import state_keys
+from orbit_net._cluster.node.store.backend import state_keys
 from orbit_net._cluster.state.listing import list_actors
 from orbit_net._cluster.state.store import MAX_WRITES, Record, Write
 from orbit_net.actors import connect

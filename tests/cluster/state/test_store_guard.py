@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._cluster.node import store_guard
-from orbit_net._cluster.node.state import new_store
-from orbit_net._cluster.node.store_record import recorded_identity
-from orbit_net._cluster.node.store_rules import WrongStore
+from orbit_net._cluster.node.store import guard as store_guard
+from orbit_net._cluster.node.store.backend import new_store
+from orbit_net._cluster.node.store.record import recorded_identity
+from orbit_net._cluster.node.store.rules import WrongStore
 from orbit_net._cluster.state import copying
 from orbit_net._cluster.state.identity import read_identity
 from orbit_net._tools.cli.cluster.node_screen import node_screen

@@ -7,7 +7,9 @@ import anyio
 import pytest
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._cluster.node import store_guard, store_host, store_rules
+from orbit_net._cluster.node import store_host
+from orbit_net._cluster.node.store import guard as store_guard
+from orbit_net._cluster.node.store import rules as store_rules
 from orbit_net.actors import Actor
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig, OrbitNode

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._cluster.node.store_guard import StoreHealth
-from orbit_net._cluster.node.store_rules import Outage, StoreClaim, WrongStore, check_peers, check_record, next_outage
+from orbit_net._cluster.node.store.guard import StoreHealth
+from orbit_net._cluster.node.store.rules import Outage, StoreClaim, WrongStore, check_peers, check_record, next_outage
 from orbit_net._cluster.state.identity import Identity, decode_identity
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId

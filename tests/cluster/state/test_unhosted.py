@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._cluster.node import unhosted
-from orbit_net._cluster.node.state import state_keys
-from orbit_net._cluster.node.unhosted import UnhostedTypes, unhosted_types
+from orbit_net._cluster.node.store import unhosted
+from orbit_net._cluster.node.store.backend import state_keys
+from orbit_net._cluster.node.store.unhosted import UnhostedTypes, unhosted_types
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._cluster.state.store import Write
 from orbit_net.actors import Actor

@@ -11,7 +11,7 @@ import anyio
 
 from orbit_net._cluster.directory.etcd.client import end_of
 from orbit_net._cluster.keyspace.core.commands import encode_request
-from orbit_net._cluster.node.state import StoreKind, new_store, state_keys, store_kind
+from orbit_net._cluster.node.store.backend import StoreKind, new_store, state_keys, store_kind
 from orbit_net._cluster.state.backend import check_format
 from orbit_net._cluster.state.copying import check_target, fill
 from orbit_net._cluster.state.etcd import ANY_RECORD
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from orbit_net._cluster.node.backup.file import Backup
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.state.etcd import StateKeys
     from orbit_net._cluster.state.store import Record
 

@@ -16,7 +16,7 @@ from orbit_net._cluster.homes.core import UNKNOWN, merge_states
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.core.commands import decode_request, encode_request
 from orbit_net._cluster.node.backup.actor_records import prepare_actors
-from orbit_net._cluster.node.store_record import record_identity
+from orbit_net._cluster.node.store.record import record_identity
 from orbit_net._cluster.raft.commands import decode_command
 from orbit_net._cluster.raft.core.log import RaftLog
 from orbit_net._cluster.raft.core.messages import Snapshot
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from orbit_net._cluster.node.backup.file import Backup, Section
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net.model import AddressableReference
 
 

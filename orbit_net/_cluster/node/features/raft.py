@@ -17,10 +17,10 @@ from orbit_net._cluster.directory.etcd.keys import Keys
 from orbit_net._cluster.keyspace.services.protection import Protection
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.node.features.raft_probe import CatchUp, RaftProbe
+from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_reports, peer_statuses
-from orbit_net._cluster.node.proven_members import ProvenMembers
 from orbit_net._cluster.node.readiness import Stage
-from orbit_net._cluster.node.state import state_keys
+from orbit_net._cluster.node.store.backend import state_keys
 from orbit_net._cluster.raft.consensus import position
 from orbit_net._cluster.raft.state_machine import is_incremental
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError

@@ -16,7 +16,7 @@ import anyio
 from orbit_net._base.log.escape import quoted
 from orbit_net._cluster.auth.member_gate import is_member
 from orbit_net._cluster.node.features import Feature
-from orbit_net._cluster.node.proven_members import ProvenMembers
+from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.reach.crashes import Crashes
 from orbit_net._cluster.node.reach.evidence import Evidence, Steadiness, Verdict
 from orbit_net._cluster.node.reach.handover import Handover

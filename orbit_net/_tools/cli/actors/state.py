@@ -11,7 +11,7 @@ import typer
 
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.actors.durable.schema_guard import approve
-from orbit_net._cluster.node.state import StoreKind, new_store, sqlite_file, store_kind
+from orbit_net._cluster.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
 from orbit_net._cluster.state.copying import copy as copy_records
 from orbit_net._cluster.state.identity import ID_FORM, accept_store
 from orbit_net._tools.cli.actors import state_actors, state_schemas

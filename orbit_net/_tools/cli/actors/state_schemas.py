@@ -20,13 +20,13 @@ from orbit_net._cluster.actors.durable.deployment import Check, Deployed
 from orbit_net._cluster.actors.durable.schema_file import Schemas, read_schemas, with_current, write_schemas
 from orbit_net._cluster.actors.durable.schema_history import History
 from orbit_net._cluster.actors.durable.schemas import interface_of, schema_of
-from orbit_net._cluster.node.application import call_factory, find_application, is_lifespan, yielded
 from orbit_net._tools.cli.actors.state_survey import check_cluster
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.etcd.backup_files import ConfigFile
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
+from orbit_net._tools.cli.node.application import call_factory, find_application, is_lifespan, yielded
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.node import NodeConfig, OrbitNode

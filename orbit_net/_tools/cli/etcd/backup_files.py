@@ -12,7 +12,7 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.node.backup.actor_records import count_actors
 from orbit_net._cluster.node.backup.file import Backup, read_any_backup
-from orbit_net._cluster.node.sources import FILE_VARIABLE
+from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.files import full_sync
 from orbit_net._tools.cli.failure import CommandError

@@ -15,12 +15,12 @@ import anyio
 import typer
 
 from orbit_net._base.extras import install_command
-from orbit_net._cluster.node.application import call_factory, find_application, is_lifespan, new_node
-from orbit_net._cluster.node.keys import KEYS, REQUIRED
-from orbit_net._cluster.node.program import log_to_stderr, serve_lifespan, serve_module, serve_node
-from orbit_net._cluster.node.reloader import exit_with_reloader, run_reloading
-from orbit_net._cluster.node.sources import FILE_VARIABLE
+from orbit_net._cluster.node.configuration.keys import KEYS, REQUIRED
+from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE
 from orbit_net._tools.cli.failure import CommandError
+from orbit_net._tools.cli.node.application import call_factory, find_application, is_lifespan, new_node
+from orbit_net._tools.cli.node.program import log_to_stderr, serve_lifespan, serve_module, serve_node
+from orbit_net._tools.cli.node.reloader import exit_with_reloader, run_reloading
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import WebSettings
 

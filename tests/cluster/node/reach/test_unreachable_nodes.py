@@ -10,8 +10,8 @@ import anyio
 import pytest
 from anyio import to_thread
 
+from orbit_net._cluster.node.configuration.sections import MEMORY
 from orbit_net._cluster.node.reach.evidence import Steadiness
-from orbit_net._cluster.node.sections import MEMORY
 from orbit_net._tools.cli.cluster import status
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net.actors import Actor, connect

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.extras import install_command
 from orbit_net._cluster.directory.etcd.client import EtcdClient
+from orbit_net._cluster.node.configuration.sections import MEMORY
 from orbit_net._cluster.node.directories import etcd_arguments
-from orbit_net._cluster.node.sections import MEMORY
-from orbit_net._cluster.node.store_guard import StoreGuard
-from orbit_net._cluster.node.store_record import has_recorded_identity
+from orbit_net._cluster.node.store.guard import StoreGuard
+from orbit_net._cluster.node.store.record import has_recorded_identity
 from orbit_net._cluster.silence import libpq_keepalive
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
@@ -25,7 +25,7 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.node.members import Members
     from orbit_net._cluster.state.backend import StoreBackend
 

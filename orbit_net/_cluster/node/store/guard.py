@@ -25,8 +25,8 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.node.store_record import record_identity, recorded_identity
-from orbit_net._cluster.node.store_rules import StoreClaim, WrongStore, check_peers, check_record, remedy
+from orbit_net._cluster.node.store.record import record_identity, recorded_identity
+from orbit_net._cluster.node.store.rules import StoreClaim, WrongStore, check_peers, check_record, remedy
 from orbit_net._cluster.state.identity import IDENTITY, Identity, identity_in, read_identity, update_identity
 from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced
 from orbit_net.errors import StorageError
@@ -34,7 +34,7 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.state.batching import BatchedStore
     from orbit_net._cluster.state.store import Due, Record, Write
     from orbit_net.model import NodeId

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from orbit_net._cluster.node.keys import KEYS, PEERS, REQUIRED, SECTIONS
-from orbit_net._cluster.node.kinds import (
+from orbit_net._cluster.node.configuration.keys import KEYS, PEERS, REQUIRED, SECTIONS
+from orbit_net._cluster.node.configuration.kinds import (
     Bytes,
     Choice,
     Count,
@@ -24,7 +24,7 @@ from orbit_net._cluster.node.kinds import (
     UrlPath,
     WholeSeconds,
 )
-from orbit_net._cluster.node.sources import read_settings
+from orbit_net._cluster.node.configuration.sources import read_settings
 from orbit_net.node import ConfigurationMistakes, NodeConfig
 
 pytestmark = pytest.mark.once

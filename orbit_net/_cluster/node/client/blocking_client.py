@@ -7,7 +7,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_net._base.public import set_module
-from orbit_net._cluster.node import cluster_client
+from orbit_net._cluster.node.client import cluster_client
 from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
 
 if TYPE_CHECKING:

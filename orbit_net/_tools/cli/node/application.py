@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from contextlib import AbstractAsyncContextManager
 
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net.server import WebSettings
 
 _NOT_A_PATH: Final = "expected a module, not a path; for shop/main.py, write shop.main:OBJECT"

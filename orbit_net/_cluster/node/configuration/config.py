@@ -11,10 +11,10 @@ from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.feature_settings import ParticipantConfig, RaftConfig, TransactionConfig
-from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
-from orbit_net._cluster.node.keys import KEYS, NODE_RAFT, PEERS, SECTIONS
-from orbit_net._cluster.node.kinds import WrongValue
-from orbit_net._cluster.node.sections import (
+from orbit_net._cluster.node.configuration.errors import ConfigIssue, ConfigValidationError
+from orbit_net._cluster.node.configuration.keys import KEYS, NODE_RAFT, PEERS, SECTIONS
+from orbit_net._cluster.node.configuration.kinds import WrongValue
+from orbit_net._cluster.node.configuration.sections import (
     MEMORY,
     DirectorySettings,
     DrainLimits,
@@ -22,7 +22,7 @@ from orbit_net._cluster.node.sections import (
     StateSettings,
     TelemetrySettings,
 )
-from orbit_net._cluster.node.sources import FILE_VARIABLE, read_settings
+from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE, read_settings
 from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net.client import TransportConfig
 from orbit_net.errors import ConfigurationError
@@ -35,7 +35,7 @@ from orbit_net.server import ServerSettings, WebSettings
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from orbit_net._cluster.node.sources import Setting, Settings
+    from orbit_net._cluster.node.configuration.sources import Setting, Settings
 
 
 _LISTEN: Final = "127.0.0.1:50051"

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._cluster.node.application import new_node, new_server, yielded
 from orbit_net._cluster.node.readiness import LIVENESS, Stage
+from orbit_net._tools.cli.node.application import new_node, new_server, yielded
 from orbit_net.errors import ConfigurationError
 from orbit_net.health import ServingStatus
 from orbit_net.server import serve_workers
@@ -21,7 +21,7 @@ from orbit_net.server import serve_workers
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.node.orbit_node import OrbitNode
     from orbit_net.server import Server, WebSettings
 

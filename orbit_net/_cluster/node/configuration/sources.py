@@ -14,9 +14,17 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.switches import SWITCHES
 from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import shown
-from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
-from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
-from orbit_net._cluster.node.kinds import Count, Factor, FilePath, InvalidVariable, MergePatch, Span, WrongValue
+from orbit_net._cluster.node.configuration.errors import ConfigIssue, ConfigValidationError
+from orbit_net._cluster.node.configuration.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
+from orbit_net._cluster.node.configuration.kinds import (
+    Count,
+    Factor,
+    FilePath,
+    InvalidVariable,
+    MergePatch,
+    Span,
+    WrongValue,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

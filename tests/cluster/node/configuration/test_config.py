@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from orbit_net._cluster.node.keys import KEYS
-from orbit_net._cluster.node.sources import lines_of, read_settings
+from orbit_net._cluster.node.configuration.keys import KEYS
+from orbit_net._cluster.node.configuration.sources import lines_of, read_settings
 from orbit_net.client import ServiceConfig
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import (

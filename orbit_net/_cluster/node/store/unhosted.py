@@ -19,10 +19,10 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory
     from orbit_net._cluster.node.members import Members
-    from orbit_net._cluster.node.state import NodeStore
+    from orbit_net._cluster.node.store.backend import NodeStore
     from orbit_net._cluster.state.store import StateStore
 
 _log: Final = logging.getLogger("orbit_net.node")

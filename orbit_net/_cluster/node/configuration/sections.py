@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import shown
-from orbit_net._cluster.node.kinds import (
+from orbit_net._cluster.node.configuration.kinds import (
     Choice,
     Count,
     FilePath,

@@ -9,7 +9,8 @@ import pytest
 from anyio.abc import SocketAttribute
 
 from orbit_net import sync
-from orbit_net._cluster.node import cluster_client, join_gate
+from orbit_net._cluster.node.client import cluster_client
+from orbit_net._cluster.node.gates import join_gate
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net.actors import LinkSettings, connect
 from orbit_net.client import Channel

@@ -7,7 +7,7 @@ from difflib import SequenceMatcher
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.feature_settings import RaftConfig, TransactionConfig
-from orbit_net._cluster.node.kinds import (
+from orbit_net._cluster.node.configuration.kinds import (
     Bytes,
     Choice,
     Count,
@@ -20,7 +20,7 @@ from orbit_net._cluster.node.kinds import (
     Table,
     is_secret,
 )
-from orbit_net._cluster.node.sections import (
+from orbit_net._cluster.node.configuration.sections import (
     DirectorySettings,
     DrainLimits,
     NodeSettings,
@@ -37,7 +37,7 @@ from orbit_net.server import ServerSettings
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from orbit_net._cluster.node.kinds import ValueKind
+    from orbit_net._cluster.node.configuration.kinds import ValueKind
 
 
 PREFIX: Final = "ORBIT_NET_"
