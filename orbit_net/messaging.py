@@ -4,13 +4,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
-from orbit_net._cluster.actors.actor_server import ActorServer
 from orbit_net._cluster.actors.actor_type import idempotent, reentrant, stored_as
 from orbit_net._cluster.actors.chain import CurrentInvocation, current_invocation
-from orbit_net._cluster.actors.connection_service import Invoke, OrbitConnectionService
-from orbit_net._cluster.actors.link import Link
+from orbit_net._cluster.actors.hosting.actor_server import ActorServer
+from orbit_net._cluster.actors.links.link import Link
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
+from orbit_net._cluster.actors.routing.connection_service import Invoke, OrbitConnectionService
 from orbit_net._cluster.actors.settings import ActorSettings, LinkSettings
 
 if TYPE_CHECKING:

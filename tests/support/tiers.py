@@ -37,7 +37,7 @@ SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress)\b", 
 ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
 """Folders whose subject differs between the event loops."""
 NETWORK_LAYER = (
-    "cluster/actors/test_connection_service.py",
+    "cluster/actors/routing/test_connection_service.py",
     "cluster/raft/test_grpc_transport.py",
     "cluster/transactions/test_grpc_transport.py",
     "cluster/transactions/test_orbit_docs_examples.py",

@@ -28,7 +28,7 @@ async def healthy_workload(number):
     workload = draw(f"{SEED} {number}")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Pacer, "is_open", lambda _: True)
-        patch.setattr("orbit_net._cluster.actors.leased_work._STALL", inf)
+        patch.setattr("orbit_net._cluster.actors.hosting.leased_work._STALL", inf)
         async with serving(replace(workload, is_limited=False)) as harness:
             results = await harness.run(workload)
     assert failures(results) == []

@@ -15,20 +15,20 @@ from orbit_net._base.observe.actors import InvocationEnded
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, several, timeout_of
-from orbit_net._cluster.actors.actor_server import ActorServer, LocalActors
 from orbit_net._cluster.actors.actor_stats import reported
 from orbit_net._cluster.actors.actor_type import Marks, is_typed, marks_of, name_of
-from orbit_net._cluster.actors.announcement import Departures, Inquiry, announce
-from orbit_net._cluster.actors.connection_service import NodeService
-from orbit_net._cluster.actors.deadlock import DeadlockDetector
-from orbit_net._cluster.actors.handover import Handover
-from orbit_net._cluster.actors.inbound_request import Received
-from orbit_net._cluster.actors.invocation_router import InvocationRouter
-from orbit_net._cluster.actors.invoker import Invoker
-from orbit_net._cluster.actors.link_pool import LinkPool
-from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED
-from orbit_net._cluster.actors.peer_info import PeerInfo
+from orbit_net._cluster.actors.hosting.actor_server import ActorServer, LocalActors
+from orbit_net._cluster.actors.links.inbound_request import Received
+from orbit_net._cluster.actors.links.link_pool import LinkPool
+from orbit_net._cluster.actors.links.memory_quota import MOST_UNANSWERED
+from orbit_net._cluster.actors.links.peer_info import PeerInfo
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
+from orbit_net._cluster.actors.routing.announcement import Departures, Inquiry, announce
+from orbit_net._cluster.actors.routing.connection_service import NodeService
+from orbit_net._cluster.actors.routing.deadlock import DeadlockDetector
+from orbit_net._cluster.actors.routing.handover import Handover
+from orbit_net._cluster.actors.routing.invocation_router import InvocationRouter
+from orbit_net._cluster.actors.routing.invoker import Invoker
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.state.listing import KeyIterator, list_ids
@@ -48,10 +48,10 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._cluster.actors.connection_service import OrbitConnectionService
     from orbit_net._cluster.actors.durable.reference import DurableRef
     from orbit_net._cluster.actors.durable.registry import Registry
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.routing.connection_service import OrbitConnectionService
     from orbit_net._cluster.actors.settings import ActorSettings
     from orbit_net._cluster.state.store import StateStore
     from orbit_net.client import OutgoingCall, TlsConfig

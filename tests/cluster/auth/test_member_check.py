@@ -3,9 +3,9 @@
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.inbound_request import Received
-from orbit_net._cluster.actors.memory_quota import Budget
-from orbit_net._cluster.actors.session import StreamPeer
+from orbit_net._cluster.actors.links.inbound_request import Received
+from orbit_net._cluster.actors.links.memory_quota import Budget
+from orbit_net._cluster.actors.links.session import StreamPeer
 from orbit_net._cluster.auth.member_gate import RECHECK_AFTER
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import RpcError

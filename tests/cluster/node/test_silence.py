@@ -40,7 +40,7 @@ pytestmark = pytest.mark.anyio
 
 PACKAGE = Path(orbit_net.__file__).parent
 CONNECTIONS = {
-    "_cluster/actors/link.py": ["Actor links"],
+    "_cluster/actors/links/link.py": ["Actor links"],
     "_cluster/actors/node.py": ["Requests beside the links"],
     "_cluster/directory/etcd/client.py": ["Directory", "State in etcd or the key space"],
     "_cluster/homes/directory.py": ["Homes"],
@@ -51,7 +51,7 @@ CONNECTIONS = {
     "_cluster/raft/grpc_transport.py": ["Raft"],
     "_cluster/state/postgres_connection.py": ["State in PostgreSQL"],
     "_cluster/transactions/grpc_transport.py": ["Transactions"],
-    "_cluster/actors/link_pool.py": ["Actor links"],
+    "_cluster/actors/links/link_pool.py": ["Actor links"],
     "_cluster/state/postgres_socket.py": ["State in PostgreSQL"],
 }
 """The modules that open connections, and their rows in the manual. A new one must use ``_cluster/silence.py``."""

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._cluster.actors.actor_type import in_order, unwrapped
-from orbit_net._cluster.actors.handshake import Strangers
+from orbit_net._cluster.actors.links.handshake import Strangers
 from orbit_net._cluster.actors.reference import ActorProxy
 from orbit_net.client import BackoffPolicy, Channel
 from orbit_net.directory import StaticNodeResolver

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._cluster.actors.durable.document import Document
-from orbit_net._cluster.actors.quarantine import backoff_after
+from orbit_net._cluster.actors.hosting.quarantine import backoff_after
 from orbit_net._cluster.actors.reply_to import BLOCKED, CONFLICT, SETTLED
 from orbit_net.model import InvocationValue
 

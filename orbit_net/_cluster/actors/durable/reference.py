@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._cluster.actors.call_order import Line, Place, placed_invocation
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
 from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
+from orbit_net._cluster.actors.links.call_order import Line, Place, placed_invocation
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
 from orbit_net._cluster.actors.reply_to import BLOCKED, SETTLED, STALE
 from orbit_net._cluster.model.message import DurableInvocation, new_invocation

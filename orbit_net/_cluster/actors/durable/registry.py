@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.durable.host import NodeAccess
+    from orbit_net._cluster.actors.hosting.activation import Activation
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._rpc.transport.timers import Timers
     from orbit_net.model import AddressableReference, Invocation

@@ -15,17 +15,17 @@ from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.durable.repair import Repair, apply
 from orbit_net._cluster.actors.durable.values import Converters
 from orbit_net._cluster.actors.failure import refusal
-from orbit_net._cluster.actors.inbound_request import Received, dropped
-from orbit_net._cluster.actors.runner import INTERRUPTED
+from orbit_net._cluster.actors.hosting.runner import INTERRUPTED
+from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.model.message import REPAIR, DurableInvocation
 from orbit_net._cluster.state.ids import id_of
 from orbit_net.model import Failure, InvocationValue
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.durable.definition import ActorDefinition
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.actors.mailbox import Turn
+    from orbit_net._cluster.actors.hosting.activation import Activation
+    from orbit_net._cluster.actors.hosting.mailbox import Turn
     from orbit_net.model import AddressableReference, InvocationResult
 
 _HEADER: Final = "[]"

@@ -14,7 +14,6 @@ from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._cluster.actors.activation import Phase, report_expired
 from orbit_net._cluster.actors.actor_stats import emit_reminder
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import decisions, repair_turns
@@ -28,10 +27,11 @@ from orbit_net._cluster.actors.durable.timers import ActorTimers
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED, UNKNOWN, Transaction
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.failure import failure_of, is_declared, refusal
-from orbit_net._cluster.actors.inbound_request import Received
-from orbit_net._cluster.actors.mailbox import OVERLOADED, Turn
+from orbit_net._cluster.actors.hosting.activation import Phase, report_expired
+from orbit_net._cluster.actors.hosting.mailbox import OVERLOADED, Turn
+from orbit_net._cluster.actors.hosting.runner import INTERRUPTED
+from orbit_net._cluster.actors.links.inbound_request import Received
 from orbit_net._cluster.actors.reply_to import ABORTED, CONFLICT, LOST
-from orbit_net._cluster.actors.runner import INTERRUPTED
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
@@ -39,12 +39,12 @@ from orbit_net.model import Failure, InvocationFailure, InvocationValue
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
-    from orbit_net._cluster.actors.activation import Activation
     from orbit_net._cluster.actors.chain import WaitingTurn
     from orbit_net._cluster.actors.durable.definition import ActorDefinition, MethodDefinition
     from orbit_net._cluster.actors.durable.document import Document
     from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.durable.reminders import Reminder
+    from orbit_net._cluster.actors.hosting.activation import Activation
     from orbit_net.model import InvocationResult
 
 _log: Final = logging.getLogger("orbit_net.messaging")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.actors.mailbox import Turn
+from orbit_net._cluster.actors.hosting.mailbox import Turn
 from orbit_net._cluster.actors.reply_to import CONFLICT
 from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net.model import Failure

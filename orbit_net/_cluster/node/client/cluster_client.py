@@ -13,10 +13,10 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
 from orbit_net._cluster.actors.actor_type import name_of
-from orbit_net._cluster.actors.invoker import Invoker
-from orbit_net._cluster.actors.link import NodeLink
+from orbit_net._cluster.actors.links.link import NodeLink
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.reply_to import NOT_JOINED
+from orbit_net._cluster.actors.routing.invoker import Invoker
 from orbit_net._cluster.directory.static import StaticNodeResolver
 from orbit_net._cluster.state.listing import KeyIterator
 from orbit_net.errors import ConfigurationError, OrbitError, OrbitTimeout, RpcError
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.actors.call_order import Line, Route
+    from orbit_net._cluster.actors.links.call_order import Line, Route
     from orbit_net._cluster.actors.reference import ActorRef
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import OutgoingCall, TlsConfig

@@ -10,7 +10,7 @@ from uuid import uuid4
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.fast_codec import read_short, written_short
+from orbit_net._cluster.actors.links.fast_codec import read_short, written_short
 from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, CommitFailed, CommitUnknown
 from orbit_net.actors import Actor, transactional

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.actors import invoker
-from orbit_net._cluster.actors.activation import Activation
-from orbit_net._cluster.actors.actor_server import ActorServer
-from orbit_net._cluster.actors.handover import Handover
-from orbit_net._cluster.actors.invocation_router import InvocationRouter
-from orbit_net._cluster.actors.invoker import Invoker
-from orbit_net._cluster.actors.link import InFlight, Link
-from orbit_net._cluster.actors.mailbox import Mailbox
-from orbit_net._cluster.actors.pending_invocation import PendingInvocation
-from orbit_net._cluster.actors.runner import PlainRunner
-from orbit_net._cluster.actors.session import Session
+from orbit_net._cluster.actors.hosting.activation import Activation
+from orbit_net._cluster.actors.hosting.actor_server import ActorServer
+from orbit_net._cluster.actors.hosting.mailbox import Mailbox
+from orbit_net._cluster.actors.hosting.runner import PlainRunner
+from orbit_net._cluster.actors.links.link import InFlight, Link
+from orbit_net._cluster.actors.links.pending_invocation import PendingInvocation
+from orbit_net._cluster.actors.links.session import Session
+from orbit_net._cluster.actors.routing import invoker
+from orbit_net._cluster.actors.routing.handover import Handover
+from orbit_net._cluster.actors.routing.invocation_router import InvocationRouter
+from orbit_net._cluster.actors.routing.invoker import Invoker
 from orbit_net._cluster.directory.etcd import ownership
 from orbit_net._cluster.directory.etcd.membership import Membership
 from orbit_net._cluster.directory.etcd.ownership import Ownership

@@ -1,0 +1,1 @@
+"""Runs the actors of one node: activations, their mailboxes and their turns."""

@@ -1,0 +1,103 @@
+"""Decides whether and when a turn of one actor may start. Ordinary and re-entrant turns pass the same three checks.
+
+1. The quarantine rejects a method that has recently cost the node its lease (:meth:`Admission.is_backed_off`).
+2. On a busy event loop, the turn waits for the pacer, which may shed it (:meth:`Admission.wait`).
+3. The limit on the running calls of its method may shed it (:meth:`Admission.work_of`).
+
+The two kinds differ only in where they wait. An ordinary turn stays at the head of the mailbox, and a re-entrant one
+waits in its own task. On a healthy node the first two checks need no call of this class, so each caller first tests
+``quarantine.entries`` and ``pacer.is_open()``.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._cluster.actors.chain import calling
+from orbit_net._cluster.actors.hosting.leased_work import LeasedWork
+from orbit_net._cluster.model.message import REMIND
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.overload.start_queue import Lane
+from orbit_net._rpc.overload.work import Work
+from orbit_net.model import Failure
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from orbit_net._cluster.actors.hosting.mailbox import Turn
+    from orbit_net._cluster.actors.hosting.quarantine import Quarantine
+    from orbit_net._rpc.overload.start_queue import Ticket
+    from orbit_net.model import AddressableReference
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+BACKED_OFF: Final = Failure("the method is backed off, because it has blocked the event loop of its node", full=True)
+
+
+class Admission:
+    """The admission of one activation's turns and hooks. ``is_leased`` is whether its node has a lease to lose."""
+
+    __slots__ = ("_reference", "_type_name", "_work_class", "has_waited", "pacer", "quarantine")
+
+    def __init__(
+        self, reference: AddressableReference, type_name: str, quarantine: Quarantine, *, is_leased: bool
+    ) -> None:
+        self.pacer = current_pacer()
+        self.quarantine = quarantine
+        self.has_waited = False
+        """Whether the next turn has passed the pacer once already, for the actor's ``on_activate``."""
+        self._reference = reference
+        self._type_name = type_name
+        self._work_class = LeasedWork if is_leased else Work
+
+    def is_backed_off(self, method: str, now: float) -> bool:
+        """Return whether the quarantine holds a method or a hook."""
+        return self.quarantine.holds(self._reference, method, now)
+
+    async def wait(self, turn: Turn, method: str) -> Ticket | None:
+        """Wait until the pacer starts a turn. None means that it is shed."""
+        if self.has_waited or turn.calling_actor is not None:
+            self.has_waited = False
+            lane = Lane.STARTED
+        elif turn.background or turn.invocation.method == REMIND:
+            lane = Lane.BACKGROUND
+        else:
+            lane = Lane.CALLS
+        return await self.pacer.wait(f"{self._type_name}.{method}", turn.arrived, turn.timeout, lane, turn.source)
+
+    async def wait_for_hook(self, name: str, now: float) -> None:
+        """Wait until the pacer starts a hook, which is never shed."""
+        if not self.pacer.is_open():
+            await self.pacer.wait(f"{self._type_name}.{name}", now, inf, Lane.STARTED)
+
+    def work_of(self, turn: Turn, method: str, run: Callable[[Turn], Coroutine[Any, Any, Any]]) -> Work | None:
+        """Return the work of a turn, or None if the limit of its method sheds it. A nested call is never limited."""
+        steps = run(turn)
+        work = self._work_class(steps, self.pacer, f"{self._type_name}.{method}")
+        is_limited = self.pacer.running_limits and turn.timeout < inf and turn.calling_actor is None
+        if is_limited and not work.admit(turn.timeout, turn.source):
+            steps.close()
+            return None
+        return work
+
+    def work_of_hook(self, name: str, steps: Coroutine[Any, Any, Any]) -> Work:
+        """Return the work of a hook, which no limit counts."""
+        return self._work_class(steps, self.pacer, f"{self._type_name}.{name}")
+
+    def back_off(self, method: str, blocked: float, now: float) -> None:
+        """Quarantine a method that has cost the lease by blocking the event loop for ``blocked`` seconds."""
+        seconds = self.quarantine.add(self._reference, method, blocked, now)
+        text = "%s.%s blocked the event loop, and the node's lease expired; it is backed off for %.0f s"
+        _log.warning(text, self._reference, method, seconds, extra={"actor": str(self._reference)})
+
+
+def record(turn: Turn, work: Work, ticket: Ticket | None) -> None:
+    """Report the timing of a turn to the overload rules, if it has waited anywhere."""
+    chain = calling.get()
+    nested = None if chain is None else chain.queued
+    if ticket is None and nested is None and work.limit is None and not work.lag:
+        return
+    if turn.timeout < inf:
+        work.finish(ticket, turn.arrived, turn.timeout, is_cancelled=False, nested=nested)

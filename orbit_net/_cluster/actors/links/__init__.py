@@ -1,0 +1,1 @@
+"""The streams that carry invocations between nodes: both ends, their messages and their limits."""

@@ -1,0 +1,526 @@
+"""The order of one caller's invocations of one actor: they start in the order sent, even while the actor moves.
+
+A *caller* is a node or a cluster client, with all its tasks and actors. Nothing here performs I/O or reads the clock,
+and nothing is added to the wire, so older nodes take part as they are.
+
+The problem
+-----------
+
+Links, sessions, directory lookups and mailboxes are all FIFO, so invocations that take one path arrive in order. They
+are reordered when there are two paths. Say that an actor moves from A to B while invocations 1 and 2 of the caller C
+are in its mailbox::
+
+    C ──1, 2──▶ A ──1, 2──▶ B      A forwards its mailbox, after a lookup and perhaps a new connection
+    C ─────────3──────────▶ B      C has learned of the move from the directory, and 3 arrives first
+
+B cannot repair this: it does not know that 1 and 2 exist. A retry is a second path too, through time. If a draining A
+rejects 4 and 5, each would return after its own random backoff, and 6 would not wait for either. So is a task for each
+invocation that waits, because trio runs ready tasks in any order.
+
+The rule
+--------
+
+**An invocation never takes another path than an earlier one that is still unanswered.** Only a response proves that an
+invocation has started, so a path can change only when nothing is on it. Two kinds of sender choose a path.
+
+The *caller* keeps a :class:`Line` for each actor that it has invocations of, and each invocation has a :class:`Place`
+in it::
+
+              ┌──────── nothing waits, and the route is known ───────┐
+              │                                                      ▼
+    new ──────┴──▶ waiting ──── the oldest has found the route ───▶ sent ──▶ done
+                      ▲                                              │
+                      └───────── rejected, or its link broke ────────┘
+
+1. While invocations are sent and unanswered, a new one follows them, whatever the directory says by now. The old host
+   forwards it behind them. It does not wait, so a move adds a hop and no delay.
+2. An invocation that cannot be sent waits at its place, and so do all later ones. The oldest looks up the route, and
+   then sends all that are ready, in one step of one task.
+3. A rejected invocation returns to its place. Before it takes a new route, the line waits for the responses on the old.
+
+A node that *forwards* keeps a :class:`Trail` for the invocations of an actor that have come the same way:
+
+4. While forwarded invocations are unanswered, the next one follows them, even if the actor is here by now.
+5. Once one is rejected, those that were sent behind it are rejected too, since they would run before its retry.
+
+The same way means from the same sender, with the same count of ``attempts``. A line gives all invocations on one route
+the same count, and each node that forwards adds one. So an invocation that stale caches send round a loop meets a new
+trail in each lap, and leaves the loop as soon as the caches allow. After a rejection the line raises the count, so its
+retries are not rejected by rule 5. A trail may be shared by callers that use the same gateway, which does no harm.
+
+Each hop thus keeps the order of the hop before it, for any number of moves. Lines and trails exist only while they have
+invocations, and briefly after a rejection. They are separate for each actor, so a slow lookup or peer delays no other.
+
+Calls without a line
+--------------------
+
+An invocation of a local actor is usually alone in its line and succeeds, so it is sent without one. Its line and its
+place are created as soon as they matter: when a second invocation of that actor starts, or when the first has another
+outcome than a result. They then have the state that they would have had from the start.
+
+Leaving a detour
+----------------
+
+A caller that always has an invocation in flight would follow rule 1 for ever. So ``_DETOUR`` seconds after a response
+has shown that the actor is elsewhere, the line holds new invocations until the sent ones are answered. That also
+empties the trails behind it, and costs about one round trip, because the held invocations would have been queued behind
+those anyway. If the responses stop, the line sends along the old route after all, and tries again later.
+
+When a host fails
+-----------------
+
+The rule is for planned moves. A frozen or partitioned host never answers, and its invocations stay open for seconds
+after the actor has a new host. So evidence of a failure makes them *overdue*: later ones neither follow nor await them.
+
+- A node sees a peer stop that was not draining, as when its lease ends. It releases its lines and drops its trails to
+  that peer. If it has to reject an invocation that was queued for the peer, ``UNDRAINED`` releases the sender's line.
+- A client sees a timeout on the link to a gateway, and then no response on that link for a moment.
+
+A killed host refuses connections until its lease ends, and meanwhile the oldest invocation's backoff grows longest. So
+an invocation that is ready to be sent ends the backoffs before it within ``_BACKOFF_HOLD`` seconds.
+
+What is not ordered
+-------------------
+
+- Invocations that are overdue on a failed host. If they are repeated, they follow those that ran meanwhile.
+- Invocations that are meant to overtake a mailbox have no line: re-entrant methods, the calls within a transaction, and
+  the runtime's own. An earlier invocation may be waiting for them, so holding them could deadlock.
+- An invocation that the actor's node rejects for overload leaves its line. Later ones may have been accepted already,
+  and its backoff must not hold up methods that do have capacity.
+- A turn that has run and is repeated, after a transaction conflict or a stale save, follows those that ran meanwhile.
+- The wait of rule 3 is limited, since an unanswered invocation may be a long poll of a method that the caller does not
+  know to be re-entrant, or may be on a node whose failure the caller cannot see. The limit only has to cover the way to
+  the new host's mailbox, not the time in it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from math import inf
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import anyio
+
+from orbit_net._cluster.actors.reply_to import LINK_FULL, LOST
+from orbit_net._cluster.model.message import DurableInvocation, new_invocation
+from orbit_net.model import Failure, InvocationFailure
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable, Iterator
+    from inspect import Signature
+    from typing import TypeAlias
+
+    from orbit_net._cluster.actors.links.link import NodeLink
+    from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation
+    from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._rpc.transport.timers import Timer, Timers
+    from orbit_net.errors import OrbitError
+    from orbit_net.model import AddressableReference, Content, Invocation, InvocationReason, NodeId, Target
+
+    Route: TypeAlias = tuple[NodeId | None, NodeLink | None]
+    """The presumed host, which a client does not know, and the link towards it, which a local actor does not need."""
+
+_DETOUR: Final = 2.0
+"""Seconds for which a line keeps a detour. A burst ends sooner by itself, and needs no pause."""
+_PROGRESS: Final = 0.1
+"""Seconds without any response after which a line stops pausing for a shorter route: the most that a long poll costs
+later invocations. An actor that answers more slowly gains little from one hop less."""
+_BACKOFF_HOLD: Final = 0.2
+"""Seconds for which the backoff of an invocation may hold up a later one. Each retry resends the whole line, so with 0
+the cost of an outage would be quadratic in the number of invocations."""
+_REJECTING: Final = 1.0
+"""Seconds for which a trail repeats a rejection. It must cover a round trip to the sender."""
+_ROUNDS: Final = 32
+"""The count of attempts that retries raise starts again here, so that it leaves half of ``MAX_DELIVERIES`` for
+forwarding. The trails of the first counts have expired by then."""
+
+_number_of: Final = attrgetter("number")
+
+
+def is_interruption(response: Content | None) -> bool:
+    """Return whether a response reports a fault of the path, after which the caller may send the invocation again."""
+    if isinstance(response, Failure):
+        return not response.full or response.description.startswith(LINK_FULL)
+    return isinstance(response, InvocationFailure) and response.platform == LOST
+
+
+# --- the caller --------------------------------------------------------------------------------------
+
+
+class Line:
+    """One caller's invocations of one actor. It is in ``lines`` under ``key`` until the last one has left.
+
+    Invariants: ``waiting`` is sorted by number, and each place that is sent counts in ``sent`` or in ``overdue``.
+    """
+
+    # Class-level defaults: most lines last for one invocation, and change none of these.
+    route: Route | None = None
+    """The route of the sent invocations."""
+    host: NodeId | None = None
+    """The node that produced the last result."""
+    attempts = 0
+    """The count of attempts that the sent invocations carry."""
+    min_attempts = 0
+    """The lowest count that no forwarding node is still rejecting."""
+    shortcut_at = inf
+    """The time at which to pause for a shorter route."""
+    is_interrupted = False
+    """Whether the route has failed, so that no further invocation may follow the sent ones."""
+    sent = 0
+    """The unanswered invocations on the route."""
+    overdue = 0
+    """Those on earlier routes. The line has waited for them once, or their host has failed."""
+    epoch = 0
+    """The number of times that invocations have become overdue."""
+    numbered = 0
+    _rejection_timer: Timer | None = None
+    _interrupted_at = inf
+    _pause_until = -inf
+    _sent_before_pause = 0
+    _backoffs: set[anyio.CancelScope] | None = None
+    _backoffs_until = -inf
+
+    def __init__(self, lines: dict[Hashable, Line] | None = None, key: Hashable = None) -> None:
+        self.waiting: list[Place] = []
+        self._lines = lines
+        self._key = key
+
+    def held_until(self, now: float, limit: float) -> float:
+        """Return until when the oldest waiting invocation has to wait for the responses of the sent ones.
+
+        ``limit`` is the longest wait after an interruption, in seconds.
+        """
+        if not self.sent:
+            return now
+        if self.is_interrupted:
+            self._interrupted_at = min(self._interrupted_at, now)
+            return self._interrupted_at + limit
+        if now < self.shortcut_at:
+            return now
+        if now >= self._pause_until:
+            if self.sent == self._sent_before_pause:
+                self.shortcut_at = now + _DETOUR
+                self._sent_before_pause = 0
+                return now
+            self._sent_before_pause = self.sent
+            self._pause_until = now + _PROGRESS
+        return self._pause_until
+
+    @property
+    def route_to_follow(self) -> Route | None:
+        """The route that the next invocation must take, or None if it may take any."""
+        return self.route if self.sent and not self.is_interrupted else None
+
+    def note_result(self, host: NodeId | None, now: float, *, is_detour: bool) -> None:
+        """Record which node has produced a result, and whether the caller now knows a shorter route to it."""
+        if is_detour or self.host not in (None, host):
+            self.shortcut_at = min(self.shortcut_at, now + _DETOUR)
+        self.host = host
+
+    def note_rejection(self, attempts: int, timers: Timers) -> None:
+        """Avoid a count of ``attempts``, and keep the line, for as long as a trail may repeat its rejection."""
+        self.min_attempts = (attempts + 1) % _ROUNDS
+        if self._rejection_timer is not None:
+            timers.cancel(self._rejection_timer)
+        self._rejection_timer = timers.add(timers.now() + _REJECTING, self)
+
+    def expire(self) -> None:
+        """Forget the last rejection."""
+        self.min_attempts = 0
+        self._rejection_timer = None
+        self.note_departure()
+
+    def release(self) -> None:
+        """Make the sent invocations overdue, so that later ones neither follow them nor wait for them."""
+        if self.sent:
+            self.overdue += self.sent
+            self.sent = 0
+            self.epoch += 1
+            self.host = None
+            self.note_departure()
+
+    def send_ready(self, route: Route) -> None:
+        """Send the waiting invocations in order, up to the first that is backing off."""
+        if self.route_to_follow is None:
+            self.release()
+            self.is_interrupted = False
+            self.shortcut_at = self._interrupted_at = inf
+            self._sent_before_pause = 0
+        waiting = self.waiting
+        while waiting and (send := waiting[0].send) is not None:
+            place = waiting.pop(0)
+            place.is_waiting = False
+            place.send = None
+            place.wake()
+            send(route)
+
+    def fail_ready(self, error: OrbitError) -> None:
+        """Pass the error of the oldest invocation's lookup to the others that were waiting for it."""
+        for place in self.waiting[1:]:
+            if place.send is None:
+                break
+            place.error = error
+            place.send = None
+            place.wake()
+
+    @contextmanager
+    def backoff(self, now: float, seconds: float) -> Iterator[None]:
+        """Cancel the block after ``seconds``, or earlier if a later invocation is ready to be sent."""
+        if self.waiting and self.waiting[-1].send is not None:
+            seconds = min(seconds, _BACKOFF_HOLD)
+        until = now + seconds
+        backoffs = self._backoffs = self._backoffs or set()
+        self._backoffs_until = max(self._backoffs_until, until)
+        with anyio.CancelScope(deadline=until) as scope:
+            backoffs.add(scope)
+            try:
+                yield
+            finally:
+                backoffs.discard(scope)
+
+    def shorten_backoffs(self, now: float, limit: float) -> None:
+        """End the current backoffs soon, and within ``limit`` seconds, because an invocation is ready to be sent."""
+        deadline = now + min(limit, _BACKOFF_HOLD)
+        if deadline < self._backoffs_until:
+            self._backoffs_until = deadline
+            for scope in self._backoffs or ():
+                scope.deadline = min(scope.deadline, deadline)
+
+    def note_departure(self) -> None:
+        """After an invocation has left, wake the oldest waiting one, or discard the line if it is empty."""
+        if self.waiting:
+            self.waiting[0].wake()
+        elif not (self.sent or self.overdue or self._rejection_timer) and self._lines is not None:
+            del self._lines[self._key]
+
+    def __repr__(self) -> str:
+        return f"<Line of {self._key}: {self.sent} sent, {len(self.waiting)} waiting>"
+
+
+class Place:
+    """The position of one invocation in its line, over all its attempts. Its creator must call :meth:`leave`."""
+
+    # Class-level defaults, as for a line.
+    line: Line | None = None
+    number = 0
+    attempts = 0
+    sent_in: int | None = None
+    """The line's epoch at which the invocation was sent, or None unless it is sent."""
+    is_waiting = False
+    pending: AwaitedInvocation | None = None
+    """The current attempt, once it is sent."""
+    route: Route = (None, None)
+    """The route of that attempt."""
+    send: Callable[[Route], None] | None = None
+    """Sends the invocation. It is None unless the invocation is waiting and ready to be sent."""
+    error: OrbitError | None = None
+    """The failure of a lookup that it was waiting for."""
+    _wakeup: anyio.Event | None = None
+
+    def enter(self, line: Line) -> None:
+        """Take the last place in a line."""
+        self.line = line
+        self.number = line.numbered = line.numbered + 1
+
+    def mark_sent(self, line: Line, route: Route) -> None:
+        """Count the invocation as sent. Call this first: sending may fail it immediately."""
+        if not line.sent:
+            line.attempts = max(self.attempts % _ROUNDS, line.min_attempts)
+        self.sent_in = line.epoch
+        self.route = line.route = route
+        line.sent += 1
+
+    def line_up(self) -> None:
+        """Hold back later invocations until this one is sent. If it was sent before, that route has failed."""
+        line = self.line
+        if line is None or self.is_waiting:
+            return
+        self.is_waiting = True
+        insort(line.waiting, self, key=_number_of)
+        if self.sent_in == line.epoch:
+            line.is_interrupted = True
+        if self.sent_in is not None:
+            self._unmark_sent(line)
+            if not line.sent:
+                line.waiting[0].wake()
+
+    def _unmark_sent(self, line: Line) -> None:
+        if self.sent_in == line.epoch:
+            line.sent -= 1
+        else:
+            line.overdue -= 1
+        self.sent_in = None
+
+    async def wait(self, send: Callable[[Route], None], until: float) -> None:
+        """Wait for a change of the line, at most ``until``. Meanwhile another task may call ``send``."""
+        self.send = send
+        self._wakeup = anyio.Event()
+        try:
+            with anyio.CancelScope(deadline=until):
+                await self._wakeup.wait()
+        finally:
+            self.send = self._wakeup = None
+
+    def wake(self) -> None:
+        """End :meth:`wait`."""
+        if self._wakeup is not None:
+            self._wakeup.set()
+
+    @contextmanager
+    def backoff(self, seconds: float) -> Iterator[None]:
+        """Keep the place during a block that is cancelled after at most ``seconds``."""
+        self.line_up()
+        with (self.line or Line()).backoff(anyio.current_time(), seconds):
+            yield
+
+    def leave(self) -> None:
+        """Leave the line, so that later invocations no longer depend on this one."""
+        line, self.line = self.line, None
+        if line is None:
+            return
+        if self.sent_in is not None:
+            self._unmark_sent(line)
+        elif self.is_waiting:
+            self.is_waiting = False
+            del line.waiting[bisect_left(line.waiting, self.number, key=_number_of)]
+        line.note_departure()
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedInvocation(DurableInvocation):
+    """An invocation whose sender manages its ``place``, to repeat it there or to keep it out of the actor's line."""
+
+    place: Place | None = field(default=None, compare=False, repr=False)
+
+
+_set_header: Final = vars(DurableInvocation)["header"].__set__
+_set_place: Final = vars(PlacedInvocation)["place"].__set__
+
+
+def placed_invocation(
+    reference: AddressableReference, method: str, arguments: str, signature: Signature | None, header: str, place: Place
+) -> PlacedInvocation:
+    """Return a new invocation with these fields, in half the time of the class's constructor."""
+    made = new_invocation(PlacedInvocation, reference, method, arguments, signature)
+    _set_header(made, header)
+    _set_place(made, place)
+    return made
+
+
+# --- a forwarding node -------------------------------------------------------------------------------
+
+
+class TrailKey(NamedTuple):
+    """An actor, and the way that its invocations have come."""
+
+    reference: AddressableReference
+    sender: NodeId | None
+    """None for a peer that does not send its ID."""
+    attempts: int
+    declined: tuple[NodeId, ...]
+    """Without this, an invocation could follow those of another caller to a node that has declined it."""
+
+
+class Trail:
+    """The invocations with one ``key`` that a node has forwarded, or has rejected.
+
+    The following ones go to ``next_hop`` with the ``reason`` and ``declined`` of the first.
+    """
+
+    __slots__ = ("_trails", "declined", "key", "next_hop", "reason", "rejection", "unanswered")
+
+    next_hop: NodeId
+    reason: InvocationReason
+    declined: tuple[NodeId, ...]
+
+    def __init__(self, trails: Trails, key: TrailKey) -> None:
+        self._trails = trails
+        self.key = key
+        self.unanswered = 0
+        self.rejection: Failure | None = None
+
+    def extend(self, next_hop: NodeId, forwarded: Invocation) -> None:
+        """Record an invocation that is being forwarded."""
+        self.next_hop = next_hop
+        self.reason = forwarded.reason
+        self.declined = forwarded.declined
+        self.unanswered += 1
+
+    def note_response(self, response: Content | None) -> None:
+        """Record the end of a forwarded invocation. None means that its sender has abandoned it."""
+        self.unanswered -= 1
+        if is_interruption(response):
+            self._trails.interrupt(self, response if isinstance(response, Failure) else _AFTER_LOSS)
+        elif not self.unanswered and self.rejection is None:
+            self._trails.discard(self)
+
+    def expire(self) -> None:
+        """Stop repeating the rejection."""
+        self._trails.discard(self)
+
+
+_AFTER_LOSS: Final = Failure("the invocation was not forwarded, because the connection of an earlier one was lost")
+
+
+class Trails(dict[TrailKey, Trail]):
+    """The trails of the node ``here``. A dict, so that the warm path can test cheaply whether there is any."""
+
+    def __init__(self, here: NodeId, timers: Timers) -> None:
+        super().__init__()
+        self._here = here
+        self._timers = timers
+
+    def of(self, key: TrailKey) -> Trail:
+        """Return a trail, after starting it if there is none."""
+        trail = self.get(key)
+        if trail is None:
+            trail = self[key] = Trail(self, key)
+        return trail
+
+    def interrupt(self, trail: Trail, rejection: Failure) -> None:
+        """Reject the invocations that a sender has sent before it receives this rejection."""
+        # A local caller receives it immediately, and a sender without an ID does not retry.
+        if trail.key.sender in (self._here, None):
+            self.discard(trail)
+        elif trail.rejection is None:
+            trail.rejection = rejection
+            self._timers.add(self._timers.now() + _REJECTING, trail)
+
+    def discard_to(self, node: NodeId) -> None:
+        """Remove the trails that lead to a failed node, so that the following invocations are routed afresh."""
+        for trail in list(self.values()):
+            if trail.unanswered and trail.next_hop == node:
+                self.discard(trail)
+
+    def discard(self, trail: Trail) -> None:
+        """Remove a trail, unless another has replaced it."""
+        if self.get(trail.key) is trail:
+            del self[trail.key]
+
+
+class Forwarding(NamedTuple):
+    """An invocation on its way to a link. It has no ``trail`` if its sender has chosen the route."""
+
+    invocation: Invocation
+    reply_to: ReplyTo
+    until: float
+    target: Target
+    attempts: int
+    lease: int
+    trail: Trail | None
+
+    def fail(self, reason: str) -> None:
+        """Reject the invocation as not delivered."""
+        failure = Failure(reason)
+        if self.trail is not None:
+            self.trail.note_response(failure)
+        self.reply_to.answer(failure)
+
+    def drop(self) -> None:
+        """Discard the invocation, whose caller has gone or timed out. It is not retried, so later ones may go on."""
+        if self.trail is not None:
+            self.trail.note_response(None)
+        self.reply_to.answer(Failure("the caller's deadline expired before the invocation was forwarded"))
