@@ -9,14 +9,14 @@ Each private name also needs a probe in ``tests/base/test_private_attributes.py`
 FRAMES = {
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
     "_base/deprecation.py": "points a warning at the user's line; Python 3.11 has no skip_file_prefixes",
-    "_cluster/actors/durable/copies.py": "finds the original of dataclasses.replace",
+    "_cluster/actors/durable/encoding/copies.py": "finds the original of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "finds the member of a oneof that dataclasses.replace was given",
     "_rpc/sync/threads.py": "detects a finalizer that runs in a starting thread",
 }
 
 PATCHES = {
-    "_cluster/actors/durable/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
-    "_cluster/actors/durable/copies.py": "wraps the constructor and copy methods of a class with unknown fields",
+    "_cluster/actors/durable/encoding/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
+    "_cluster/actors/durable/encoding/copies.py": "wraps the constructor and copy methods of a class with unknown fields",
     "_rpc/client/betterproto_compat.py": "wraps the streaming methods of betterproto's ServiceStub",
     "_tools/cli/encoding.py": "replaces a missing sys.stdout or sys.stderr, in the command line only",
     "grpcio/_install.py": "registers the adapter as the module grpc, on request",
@@ -29,7 +29,7 @@ EXCEPTION_TEXTS = {
 """Decisions that depend on the wording of another library's exception. Each needs a probe of that wording."""
 
 PLACEHOLDERS = {
-    "_cluster/actors/durable/step_probe.py": "calls a class's upgrade_state with placeholders for the stored values",
+    "_cluster/actors/durable/schema/step_probe.py": "calls a class's upgrade_state with placeholders for the stored values",
 }
 """Calls of the program's own code with made-up arguments."""
 

@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._cluster.actors.durable.reference import DurableRef
     from orbit_net._cluster.actors.durable.registry import Registry
+    from orbit_net._cluster.actors.durable.turns.reference import DurableRef
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.routing.connection_service import OrbitConnectionService
     from orbit_net._cluster.actors.settings import ActorSettings
@@ -187,8 +187,8 @@ class ActorNode(Openable):
         self._unsubscribe: Callable[[], None] | None = None
 
     def _new_registry(self) -> Registry:
-        from orbit_net._cluster.actors.durable.host import NodeAccess  # noqa: PLC0415 - plain actors need neither
         from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415
+        from orbit_net._cluster.actors.durable.turns.host import NodeAccess  # noqa: PLC0415 - plain actors need neither
 
         access = NodeAccess(
             sender=self,

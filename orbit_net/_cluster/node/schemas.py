@@ -10,7 +10,7 @@ from orbit_net._cluster.node.peer_probe import peer_reports
 from orbit_net.model import NodeStatus
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.durable.schema_guard import SchemaGuard
+    from orbit_net._cluster.actors.durable.schema.guard import SchemaGuard
     from orbit_net._cluster.node.parts import NodeParts
 
 _INTERVAL: Final = 2.0

@@ -37,7 +37,7 @@ from orbit_net.server import current_call
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_net._cluster.actors.durable.repair import Outcome, Repair
+    from orbit_net._cluster.actors.durable.turns.repair import Outcome, Repair
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.state.store import StateStore
@@ -88,7 +88,7 @@ class StateService(StateServiceBase):
         """Return an actor's record, which may be a tombstone."""
         store = self._store()
         _reference(request.id)
-        from orbit_net._cluster.actors.durable.inspection import describe  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.records.inspection import describe  # noqa: PLC0415 - see the class
 
         with _reading():
             record = None if await self._is_unused() else await store.load(request.id)
@@ -99,7 +99,7 @@ class StateService(StateServiceBase):
     async def repair_state(self, request: RepairStateRequest) -> RepairStateResponse:
         """Change an actor's record, and log who did."""
         store, reference = self._store(), _reference(request.id)
-        from orbit_net._cluster.actors.durable.repair import Repair, apply  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.turns.repair import Repair, apply  # noqa: PLC0415 - see the class
 
         if request.put is not None:
             repair = Repair("put", request.put.json, request.put.schema, request.if_version)
@@ -128,7 +128,8 @@ class StateService(StateServiceBase):
     async def check_schema(self, request: CheckSchemaRequest) -> CheckSchemaResponse:
         """Compare a schema with the stored ones, as the start of a node does."""
         store, name = self._store(), _type(request.type)
-        from orbit_net._cluster.actors.durable import schema_guard, schema_history  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.schema import history as schema_history  # noqa: PLC0415 - see the class
 
         if not request.json:
             with _reading():
@@ -153,7 +154,9 @@ class StateService(StateServiceBase):
 
     async def _deployed(self, store: StateStore, name: str) -> str:
         """Return the facts for a check in the command, since only that can run the new ``upgrade_state``."""
-        from orbit_net._cluster.actors.durable import definition, schema_guard, schemas  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable import definition  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.schema import schemas  # noqa: PLC0415 - see the class
 
         record = None if await self._is_unused() else await store.load(schema_guard.record_of(name))
         methods = () if record is None else await schema_guard.reminder_methods(store, name)
@@ -173,7 +176,8 @@ class StateService(StateServiceBase):
     async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
         """Migrate a page of actors. The token has the epoch of the first page, and what the pages so far have found."""
         store, name, registry = self._store(), _type(request.type), self._parts.actor_parts.durable()
-        from orbit_net._cluster.actors.durable import migration, schema_guard  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.schema import migration  # noqa: PLC0415 - see the class
 
         schemas, token = registry.schemas, _TOKEN.fullmatch(request.page_token)
         if request.page_token and token is None:
@@ -218,7 +222,7 @@ class StateService(StateServiceBase):
 
     async def _migrate(self, actor: str) -> str:
         """Have an actor's node save it in the current schema. Returns why that failed, or nothing."""
-        from orbit_net._cluster.actors.durable.repair import Repair  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.turns.repair import Repair  # noqa: PLC0415 - see the class
 
         try:
             outcome = await self._send(_reference(actor), Repair("migrate"))
@@ -237,8 +241,8 @@ class StateService(StateServiceBase):
 
     async def _send(self, reference: AddressableReference, repair: Repair) -> Outcome:
         """Have the actor's node apply a repair. One that may have arrived is not sent again."""
-        from orbit_net._cluster.actors.durable.repair import Outcome  # noqa: PLC0415 - see the class
-        from orbit_net._cluster.actors.durable.repair_turns import invocation_of  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.turns.repair import Outcome  # noqa: PLC0415 - see the class
+        from orbit_net._cluster.actors.durable.turns.repair_turns import invocation_of  # noqa: PLC0415 - see the class
 
         try:
             return Outcome(*read_json(await self._parts.actors.invoke(invocation_of(reference, repair))))

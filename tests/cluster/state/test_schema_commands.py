@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.durable import migration
+from orbit_net._cluster.actors.durable.schema import migration
 from orbit_net._cluster.node import schemas
 from orbit_net._tools.cli.actors import state_survey
 from orbit_net._tools.cli.failure import RPC_STATUS

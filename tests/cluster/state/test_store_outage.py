@@ -49,7 +49,7 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(store_guard, "_INTERVAL", 0.1)
     monkeypatch.setattr(store_host, "_INTERVAL", 0.1)
     monkeypatch.setattr(store_host, "outage_grace", lambda timeout: 2 * timeout + 0.2)
-    monkeypatch.setattr("orbit_net._cluster.actors.durable.poller._RETRY", 0.2)
+    monkeypatch.setattr("orbit_net._cluster.actors.durable.background.poller._RETRY", 0.2)
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import duration
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable.definition import TRANSACTIONAL
-from orbit_net._cluster.actors.durable.turn_context import TurnContext
+from orbit_net._cluster.actors.durable.turns.turn_context import TurnContext
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar as DefaultedTypeVar
 
     from orbit_net._base.validation import Timeout
-    from orbit_net._cluster.actors.durable.runner import DurableRunner
+    from orbit_net._cluster.actors.durable.turns.runner import DurableRunner
     from orbit_net.model import AddressableReference, Key
 
     State = DefaultedTypeVar("State", default=None)

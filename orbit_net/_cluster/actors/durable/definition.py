@@ -11,23 +11,23 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, get_args, get
 
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is_typed
-from orbit_net._cluster.actors.durable.classes import hints_of, is_message
-from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
-from orbit_net._cluster.actors.durable.leaves import leaves_of
-from orbit_net._cluster.actors.durable.rebuilt import marking_rebuilt
-from orbit_net._cluster.actors.durable.state import StateCodec
-from orbit_net._cluster.actors.durable.tags import inlined
-from orbit_net._cluster.actors.durable.unions import FOR_OLD_PROXY
-from orbit_net._cluster.actors.durable.values import Converters
+from orbit_net._cluster.actors.durable.encoding.classes import hints_of, is_message
+from orbit_net._cluster.actors.durable.encoding.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
+from orbit_net._cluster.actors.durable.encoding.leaves import leaves_of
+from orbit_net._cluster.actors.durable.encoding.rebuilt import marking_rebuilt
+from orbit_net._cluster.actors.durable.encoding.state import StateCodec
+from orbit_net._cluster.actors.durable.encoding.tags import inlined
+from orbit_net._cluster.actors.durable.encoding.unions import FOR_OLD_PROXY
+from orbit_net._cluster.actors.durable.encoding.values import Converters
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from orbit_net._cluster.actors.durable.encoding.leaves import Leaves
+    from orbit_net._cluster.actors.durable.encoding.state import StoredState
+    from orbit_net._cluster.actors.durable.encoding.unknown_fields import UnknownFields
     from orbit_net._cluster.actors.durable.header import Header
-    from orbit_net._cluster.actors.durable.leaves import Leaves
-    from orbit_net._cluster.actors.durable.state import StoredState
-    from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 
 TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.actors.actor_type import ActorType
 from orbit_net._cluster.actors.durable.actor import Actor
+from orbit_net._cluster.actors.durable.background.poller import ReminderPoller
+from orbit_net._cluster.actors.durable.background.sweeper import CHECK_INTERVAL, keep_sweeping
 from orbit_net._cluster.actors.durable.definition import ActorDefinition, is_durable
-from orbit_net._cluster.actors.durable.host import Host
-from orbit_net._cluster.actors.durable.poller import ReminderPoller
-from orbit_net._cluster.actors.durable.reference import DurableRef
-from orbit_net._cluster.actors.durable.runner import DurableRunner
-from orbit_net._cluster.actors.durable.sweeper import CHECK_INTERVAL, keep_sweeping
+from orbit_net._cluster.actors.durable.turns.host import Host
+from orbit_net._cluster.actors.durable.turns.reference import DurableRef
+from orbit_net._cluster.actors.durable.turns.runner import DurableRunner
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.actors.durable.host import NodeAccess
+    from orbit_net._cluster.actors.durable.turns.host import NodeAccess
     from orbit_net._cluster.actors.hosting.activation import Activation
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._rpc.transport.timers import Timers

@@ -10,7 +10,7 @@ import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.actors.durable.schema_guard import approve
+from orbit_net._cluster.actors.durable.schema.guard import approve
 from orbit_net._cluster.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
 from orbit_net._cluster.state.copying import copy as copy_records
 from orbit_net._cluster.state.identity import ID_FORM, accept_store

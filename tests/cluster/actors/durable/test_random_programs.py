@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_net._cluster.actors.durable.harness import ActorCluster
-from orbit_net._cluster.actors.durable.turn_context import TurnContext
+from orbit_net._cluster.actors.durable.turns.turn_context import TurnContext
 from orbit_net.errors import InvocationFailed
 from support.mutation import mutate
 from support.scripted_actors import run, scripted

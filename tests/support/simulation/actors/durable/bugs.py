@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.actors.durable.reference import DurableRef
-from orbit_net._cluster.actors.durable.runner import DurableRunner
-from orbit_net._cluster.actors.durable.storage import Storage
-from orbit_net._cluster.actors.durable.transaction import Transaction
-from orbit_net._cluster.actors.durable.turn_context import TurnContext
+from orbit_net._cluster.actors.durable.turns.reference import DurableRef
+from orbit_net._cluster.actors.durable.turns.runner import DurableRunner
+from orbit_net._cluster.actors.durable.turns.storage import Storage
+from orbit_net._cluster.actors.durable.turns.transaction import Transaction
+from orbit_net._cluster.actors.durable.turns.turn_context import TurnContext
 from orbit_net._cluster.state.memory import MemoryStore
 from support.mutation import Bug
 

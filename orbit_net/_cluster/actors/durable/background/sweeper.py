@@ -1,0 +1,160 @@
+"""Removes the expired receipts of deleted actors, whose results may be personal data.
+
+A save drops the receipts that have expired, but a deleted actor is never saved again. So the nodes read the whole store
+now and then, a page at a time. If a record has no state, and all its receipts have expired, the node removes them and
+empties the actor's :mod:`archive`. The record itself stays: see :meth:`Receipts.without_results`.
+
+The reminder index could find these records without a scan. But it has none of the tombstones of earlier releases, whose
+nodes would also invoke such an actor in each poll. And an invocation runs ``on_activate``, and needs the class.
+
+A sweep needs no lease and no activation. Its write keeps the fencing token, and is guarded by the version that it has
+read, so it never overwrites a save. An active actor stops trusting its cached record well before a sweep may change it.
+
+Each node sweeps a small store by itself. In a large one, the record ``#sweep`` holds the progress, so that one node
+sweeps for all, and another continues after a restart::
+
+    {"format":1,"after":"Order/o-17","at":1800000000000}
+
+``after`` is empty once the sweep has finished. The record is a hint: two sweeps at once only repeat each other's reads.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import anyio
+
+from orbit_net._base.strict_json import read_json, write_json, write_unicode_json
+from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
+from orbit_net._cluster.actors.durable.records.archive import archive_of, with_archive
+from orbit_net._cluster.actors.durable.records.document import ARCHIVED, FORMAT, expecting_document, parse_record
+from orbit_net._cluster.actors.durable.records.receipts import TABLES, read_receipts
+from orbit_net._cluster.actors.durable.schema.guard import cause_of
+from orbit_net._cluster.state.listing import may_lack_state
+from orbit_net._cluster.state.store import Conflict, Fenced, Write, is_actor
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._cluster.state.store import Record, StateStore
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+PROGRESS: Final = "#sweep"
+"""The ID of the record. No actor's ID starts with ``#``."""
+
+_FIRST_DELAY: Final = 10.0
+"""Seconds from a node's start to its first check. Joining and the first activations come first."""
+CHECK_INTERVAL: Final = 3_600.0
+"""Seconds between two checks of whether a sweep is due."""
+_SWEEP_INTERVAL: Final = 12 * 3_600_000
+"""Milliseconds from the end of a large store's sweep to the next: half the time for which keys are kept."""
+_ABANDONED: Final = 1_800_000
+"""Milliseconds without progress after which another node continues. A slow store may need minutes for ten pages."""
+_PAGE: Final = 32
+"""Records per read. If each has the largest state, that is 16 MiB."""
+_PAUSE: Final = 0.25
+"""Seconds between two pages. A million records then take two hours, and a small part of one core."""
+_PAGES_PER_SAVE: Final = 30
+"""Pages between two saves of the progress. A store with fewer, about 1,000 records, counts as small."""
+
+
+class Progress(NamedTuple):
+    """The record ``#sweep``. Its version is 0 if there is none."""
+
+    version: int = 0
+    after: str = ""
+    at: int | None = None
+
+    def is_due(self, now: int) -> bool:
+        """Return whether a node should begin or continue. A time in the future is that of a wrong clock."""
+        return self.at is None or abs(now - self.at) >= (_ABANDONED if self.after else _SWEEP_INTERVAL)
+
+
+async def keep_sweeping(store: StateStore, now: Callable[[], int], interval: float) -> None:
+    """Check every ``interval`` seconds whether a sweep is due. ``now`` returns milliseconds since the epoch."""
+    await anyio.sleep(_FIRST_DELAY)
+    while True:
+        try:
+            await sweep(store, now)
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            _log.warning("failed to remove the receipts of deleted actors, retrying in an hour: %s", cause_of(error))
+        await anyio.sleep(interval)
+
+
+async def sweep(store: StateStore, now: Callable[[], int]) -> None:
+    """Begin or continue a sweep, if one is due. Raises the errors of the store."""
+    progress = await _read_progress(store)
+    if not progress.is_due(now()):
+        return
+    version, after = progress.version, progress.after
+    with suppress(Conflict):  # another node has saved its progress, and continues
+        for pages in count(1):
+            page = await store.scan(after=after, limit=_PAGE)
+            # A store may return the same page again for an ID that is not UTF-8.
+            if not page or page[-1].actor == after:
+                break
+            for record in page:
+                await _sweep_record(store, record, now())
+            after = page[-1].actor
+            if pages % _PAGES_PER_SAVE == 0:
+                version = await _save_progress(store, Progress(version, after, now()))
+            await anyio.sleep(_PAUSE)
+        if version:
+            await _save_progress(store, Progress(version, "", now()))
+
+
+async def _sweep_record(store: StateStore, record: Record, now: int) -> None:
+    if not (is_actor(record.actor) and may_lack_state(record)):
+        return
+    try:
+        stored = parse_record(record.data)
+        if stored["format"] == ARCHIVED:
+            stored = with_archive(stored, await store.load(archive_of(record.actor)))
+        data = _swept(stored, now)
+    except Mismatch:  # reported when the actor is activated
+        return
+    if data is None:
+        return
+    writes = [Write(record.actor, record.version, record.fence, data, record.due, record.due)]
+    # An archive outlives the record of format 2 that needed it.
+    if (archive := await store.load(archive_of(record.actor))) is not None:
+        empty = write_unicode_json({"format": FORMAT, "actor": record.actor}).encode()
+        writes.append(Write(archive.actor, archive.version, archive.fence, empty))
+    with suppress(Conflict, Fenced):  # the actor is in use again
+        await store.commit(writes)
+
+
+def _swept(stored: dict[str, Any], now: int) -> bytes | None:
+    """Return a parsed record without its receipts, or None to leave it as it is. Raises :class:`Mismatch`."""
+    with expecting_document():
+        if stored["state"] is not None:
+            return None
+        receipts = read_receipts(stored)
+    expiry = receipts.expiry
+    if expiry is None or now < expiry:
+        return None
+    rest = {name: value for name, value in stored.items() if name not in (*TABLES, "leads")}
+    unclosed = write_unicode_json(rest).removesuffix("}")
+    return f"{unclosed}{receipts.without_results(now).fields()}}}".encode()
+
+
+async def _read_progress(store: StateStore) -> Progress:
+    record = await store.load(PROGRESS)
+    if record is None:
+        return Progress()
+    with suppress(ValueError, TypeError, KeyError):
+        stored = read_json(record.data)
+        if type(stored["after"]) is str and type(stored["at"]) is int:
+            return Progress(record.version, stored["after"], stored["at"])
+    return Progress(record.version)
+
+
+async def _save_progress(store: StateStore, progress: Progress) -> int:
+    """Replace the record of ``progress.version``, and return the new version."""
+    data = write_json({"format": 1, "after": progress.after, "at": progress.at}).encode()
+    [version] = await store.commit([Write(PROGRESS, progress.version, 0, data)])
+    return version

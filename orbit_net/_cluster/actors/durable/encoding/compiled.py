@@ -1,0 +1,74 @@
+"""Straight-line converters for the usual dataclass, since every turn decodes and encodes its whole state. No I/O.
+
+They handle a class whose constructor only assigns its fields, and a value that has exactly those fields, without a
+visitor. Everything else goes to the general converter, whose results and errors they share.
+
+They save 11 % of the instructions of a whole durable call on SQLite whose state has 50 objects, and at most 2 % if the
+state is one small object (counted by cachegrind).
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._cluster.actors.durable.encoding.conversion import Converter, Mismatch, below, visitor
+from orbit_net._cluster.actors.durable.encoding.tags import TaggedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+_TEMPLATE = """
+def {direction}(value):
+    if {applies} and visitor() is None:
+        try:
+            {variables} = {parts}
+        except (AttributeError, KeyError):
+            return general.{direction}(value)
+        try:
+{conversions}
+        except (Mismatch, RecursionError) as error:
+            raise below(step, error) from None
+        return {result}
+    return general.{direction}(value)
+"""
+_CONVERSION = """\
+            if type(v{index}) is not plain{index}:
+                step = {step!r}
+                v{index} = {direction}{index}(v{index})"""
+
+
+def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attributes: bool) -> Converter:
+    """Return a faster form of a dataclass's converter. The names of ``fields`` are identifiers."""
+    layout, names = general.layout, list(fields)
+    assert layout is not None
+    keys = layout.fields or ()
+    namespace: dict[str, Any] = {"general": general, "kind": layout.kind, "visitor": visitor.get, "Mismatch": Mismatch}
+    namespace |= {"below": below, "TaggedDict": TaggedDict, "tag": layout.name, "names": frozenset(names)}
+    for index, one in enumerate(fields.values()):
+        namespace |= {f"plain{index}": one.plain, f"encode{index}": one.encode, f"decode{index}": one.decode}
+
+    def define(direction: str, applies: str, steps: Sequence[str], part: str, result: str) -> Any:
+        source = _TEMPLATE.format(
+            direction=direction,
+            applies=applies,
+            variables=", ".join(f"v{index}" for index in range(len(names))),
+            parts=", ".join(map(part.format, steps)),
+            conversions="\n".join(
+                _CONVERSION.format(index=index, step=f".{name}", direction=direction)
+                for index, name in enumerate(steps)
+            ),
+            result=result,
+        )
+        exec(compile(source, f"<converter of {layout.name}>", "exec"), namespace)
+        return namespace[direction]
+
+    is_instance = "type(value) is kind" + (" and names.issuperset(value.__dict__)" if checks_attributes else "")
+    is_object = (
+        f"(type(value) is dict or type(value) is TaggedDict and value.tag == tag) and len(value) == {len(names)}"
+    )
+    items = ", ".join(f"{key!r}: v{index}" for index, key in enumerate(keys))
+    is_positional = list(inspect.getfullargspec(layout.kind).args[1:]) == names  # which is faster
+    arguments = ", ".join(f"v{index}" if is_positional else f"{name}=v{index}" for index, name in enumerate(names))
+    encode = define("encode", is_instance, names, "value.{}", f"{{{items}}}")
+    return Converter(encode, define("decode", is_object, keys, "value[{!r}]", f"kind({arguments})"), layout=layout)

@@ -1,0 +1,143 @@
+"""Finds the unknown fields of a protobuf message and of each message within it. No I/O.
+
+Parsing ProtoJSON drops them, so they are the difference between the stored JSON and that of the parsed message.
+
+Google's library copies a message into its place, and replaces one by overwriting it, so the identity of its objects
+means nothing. Such a message carries a *marker* instead: a digest of its unknown fields, as an unknown field of the
+binary format, which that library itself copies and clears.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping, Sequence
+from hashlib import blake2b
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import betterproto2
+
+from orbit_net._base.strict_json import write_json
+from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_MARKER_NUMBER: Final = 19_999
+"""In the range that protobuf reserves, so no message declares it."""
+_MARKER_PREFIX: Final = b"\xfa\xe1\x09\x10"
+"""That number with the wire type LEN, and a length of 16."""
+_PACKED: Final = "@type"
+"""The key of a ``google.protobuf.Any``, whose content is not an object of its own."""
+
+
+class Parsed(NamedTuple):
+    """The ``stored`` JSON of a message, and the ``known`` JSON of what parsing has made of it."""
+
+    stored: Any
+    known: Any
+
+    def restore(self, written: Any) -> None:
+        """Add the unknown fields to new JSON of the message."""
+        if _PACKED not in self.known:
+            written.update(_missing(self.stored, written))
+        elif written == self.known:
+            written.update(self.stored)
+
+
+def unknown_fields(message: Any, parsed: Parsed) -> Iterator[tuple[Any, Parsed]]:
+    """Yield each message that has unknown fields of its own, with only those as ``stored``."""
+    stored, known = parsed
+    if stored == known or not (isinstance(stored, dict) and isinstance(known, dict)):
+        return
+    if _PACKED in known:
+        yield message, parsed
+        return
+    if own := _missing(stored, known):
+        yield message, Parsed(own, {})
+    for (inner, part), (_, kept) in zip(_children(message, stored), _children(message, known), strict=True):
+        yield from unknown_fields(inner, Parsed(part, kept))
+
+
+def messages_in(message: Any, written: Any) -> list[tuple[Any, dict[str, Any]]]:
+    """Return a message and all those within it, each with its part of ``written``."""
+    found = [(message, written)] if isinstance(written, dict) else []
+    for outer, fields in found:
+        found += [(inner, part) for inner, part in _children(outer, fields) if isinstance(part, dict)]
+    return found
+
+
+def _children(message: Any, written: dict[str, Any]) -> Iterator[tuple[Any, Any]]:
+    """Yield the messages in the fields of a message, each with its JSON or None."""
+    if is_google(message):
+        fields = [(one.json_name, one.name, value) for one, value in message.ListFields() if one.message_type]
+    else:
+        fields = [(one.name, one.name, getattr(message, one.name)) for one in dataclasses.fields(message)]
+    parts = {_spelling(str(name)): part for name, part in written.items()}
+    for json_name, name, value in fields:
+        part = parts.get(_spelling(json_name), parts.get(_spelling(name)))
+        if _is_message(value):
+            yield value, part
+        elif isinstance(value, Mapping):
+            entries = {_key(key): one for key, one in part.items()} if isinstance(part, dict) else {}
+            yield from ((value[key], entries.get(_key(key))) for key in sorted(value) if _is_message(value[key]))
+        elif isinstance(part, list) and isinstance(value, Sequence):
+            yield from ((one, item) for one, item in zip(value, part, strict=False) if _is_message(one))
+
+
+def _key(key: Any) -> str:
+    return key if isinstance(key, str) else write_json(key)
+
+
+def _missing(fields: dict[str, Any], written: dict[str, Any]) -> dict[str, Any]:
+    spellings = set(map(_spelling, written))
+    return {name: one for name, one in fields.items() if _spelling(name) not in spellings}
+
+
+def _is_message(value: Any) -> bool:
+    return isinstance(value, betterproto2.Message) or is_google(value)
+
+
+def is_google(value: Any) -> bool:
+    """Return whether a value is a message of Google's library."""
+    return hasattr(value, "DiscardUnknownFields")
+
+
+def mark(message: Any, fields: Parsed) -> bytes:
+    """Give one of Google's messages the marker of its unknown fields, and return that."""
+    marker = blake2b(write_json([message.DESCRIPTOR.full_name, fields]).encode(), digest_size=16).digest()
+    message.MergeFromString(_MARKER_PREFIX + marker)
+    return marker
+
+
+def markers_of(message: Any) -> list[bytes]:
+    """Return the markers of one of Google's messages. It has several after ``MergeFrom``; the last one is first."""
+    fields = import_module("google.protobuf.unknown_fields").UnknownFieldSet(message)
+    return [one.data for one in fields if one.field_number == _MARKER_NUMBER and isinstance(one.data, bytes)][::-1]
+
+
+def without_dropped_names(stored: Any, known: Any) -> Any:
+    """Return a message's JSON in which each string that parsing has dropped is replaced by an invalid value.
+
+    Parsing drops unknown enum values like unknown fields. With this it fails for the first, and ignores the second.
+    """
+    if isinstance(stored, list) and isinstance(known, list):
+        if len(stored) != len(known):
+            raise Mismatch("a repeated field has an enum value that this node's class lacks")
+        return list(map(without_dropped_names, stored, known))
+    if not (isinstance(stored, dict) and isinstance(known, dict)):
+        return stored
+    kept = {_spelling(name): one for name, one in known.items()}
+
+    def replaced(name: str, one: Any) -> Any:
+        if _spelling(name) in kept:
+            return without_dropped_names(one, kept[_spelling(name)])
+        names = one.values() if isinstance(one, dict) else one if isinstance(one, list) else [one]
+        return [[None]] if any(isinstance(part, str) and part.isidentifier() for part in names) else one
+
+    return {name: replaced(name, one) for name, one in stored.items()}
+
+
+def _spelling(name: str) -> str:
+    """Return what the two spellings of a field's name in ProtoJSON have in common."""
+    return name.replace("_", "").lower()

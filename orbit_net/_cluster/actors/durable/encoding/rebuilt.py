@@ -1,0 +1,75 @@
+"""Marks the objects and arrays that ``upgrade_state`` may have built from tagged ones. No I/O.
+
+A comprehension does not copy a tag, and nothing shows which stored value its result stands for. So no tag is restored.
+The marks only let a union reject a value that it would otherwise read as another class than it may have had.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from orbit_net._cluster.actors.durable.encoding.tags import member_of, tag_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterator
+
+    Path = tuple[Any, ...]
+
+
+class Origin(NamedTuple):
+    """The class name of a stored value, and the names of its fields if it is an object."""
+
+    tag: str
+    fields: tuple[str, ...]
+
+
+class Rebuilt:
+    """A value without a tag, which may stand for any of its ``origins``."""
+
+    origins: Collection[Origin]
+
+
+class _Object(Rebuilt, dict[str, Any]):
+    pass
+
+
+class _Array(Rebuilt, list[Any]):
+    pass
+
+
+def marking_rebuilt(upgrade: Callable[[Any], Any], data: Any) -> Any:
+    """Return ``upgrade(data)``. If tagged values are gone from it, those without a tag are :class:`Rebuilt`.
+
+    The origin of such a value is the one that is gone from its position, or else each one that is gone.
+    """
+    before = [
+        (path, one, Origin(tag, tuple(one) if isinstance(one, dict) else ())) for path, one, tag in _classes(data)
+    ]
+    data = upgrade(data)
+    kept = {id(one) for _, one, _ in _classes(data)} if before else set()
+    lost = {path: origin for path, one, origin in before if id(one) not in kept}
+    return _marked(data, (), lost, set(lost.values())) if lost else data
+
+
+def _parts(value: Any) -> list[tuple[Any, Any]]:
+    parts = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
+    return [(step, one) for step, one in parts if isinstance(one, (dict, list))]
+
+
+def _classes(value: Any, path: Path = ()) -> Iterator[tuple[Path, Any, str]]:
+    if (tag := tag_of(value)) is not None and not member_of(value):
+        yield path, value, tag
+    for step, one in _parts(value):
+        yield from _classes(one, (*path, step))
+
+
+def _marked(value: Any, path: Path, lost: dict[Path, Origin], every: Collection[Origin]) -> Any:
+    if type(value) in (dict, list) and tag_of(value) is None:
+        value = _Object(value) if isinstance(value, dict) else _Array(value)
+        value.origins = [lost[path]] if path in lost else every
+    else:
+        value = copy(value)  # the hook may have returned a constant
+    for step, one in _parts(value):
+        value[step] = _marked(one, (*path, step), lost, every)
+    return value

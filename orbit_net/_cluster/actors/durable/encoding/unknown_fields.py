@@ -1,0 +1,149 @@
+"""Keeps the fields that a newer class has written and this node's class lacks, and writes them back. No I/O.
+
+They are kept beside the objects, by identity, so a program cannot see them. A copy of an object, as by
+``dataclasses.replace``, has them too, and a newly constructed object never does. For protobuf messages, see
+:mod:`message_fields`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from orbit_net._cluster.actors.chain import calling
+from orbit_net._cluster.actors.durable.encoding import tags
+from orbit_net._cluster.actors.durable.encoding.conversion import Visitor, visiting, visitor
+from orbit_net._cluster.actors.durable.encoding.copies import track_copies
+from orbit_net._cluster.actors.durable.encoding.message_fields import (
+    Parsed,
+    is_google,
+    mark,
+    markers_of,
+    messages_in,
+    unknown_fields,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from orbit_net._cluster.actors.durable.encoding.conversion import Layout
+
+
+class _Kept(NamedTuple):
+    owner: Any
+    """Keeps the object's identity in use."""
+    kind: type
+    fields: Any
+
+    def names(self) -> list[str]:
+        fields = self.fields.stored if isinstance(self.fields, Parsed) else self.fields
+        return [f"{self.kind.__name__}.{name}" for name in (fields if isinstance(fields, dict) else ["…"])]
+
+
+class UnknownFields(Visitor):
+    """The objects that one turn has read, with their unknown fields."""
+
+    __slots__ = ("_new_kinds", "_objects", "_restored", "_state", "_unknown")
+
+    def __init__(self) -> None:
+        self._objects: dict[int, Any] = {}
+        self._unknown: dict[int | bytes, _Kept] = {}
+        """By the identity of the object, and for Google's messages also by marker."""
+        self._state: Any = None
+        self._restored: set[int] | None = None
+        """While a state is written: the identities of the ``fields`` that it has."""
+        self._new_kinds: set[type] | None = None
+        """While a state is written: the classes of its objects that have no unknown fields and were not read."""
+
+    @property
+    def objects(self) -> Iterable[Any]:
+        """All objects that were read."""
+        return self._objects.values()
+
+    def clear_objects(self) -> None:
+        """Empty :attr:`objects`. Their unknown fields are kept."""
+        self._objects.clear()
+
+    def keeps_unknown(self) -> bool:
+        """Return whether any object has unknown fields."""
+        return bool(self._unknown)
+
+    def names(self) -> set[str]:
+        """Return the unknown fields as ``Class.field``."""
+        return {name for kept in self._unknown.values() for name in kept.names()}
+
+    def decoded(self, layout: Layout, value: Any, unknown: Any) -> None:
+        """Record an object."""
+        self._objects[id(value)] = value
+        if isinstance(unknown, Parsed):
+            self._objects.update((id(message), message) for message, _ in messages_in(value, unknown.known))
+            for message, fields in list(unknown_fields(value, unknown)):
+                kept = _Kept(message, type(message), fields)
+                self._keep(
+                    self._unknown.setdefault(mark(message, fields), kept) if is_google(message) else kept, message
+                )
+        elif unknown is not None:
+            self._keep(_Kept(value, layout.kind, unknown), value)
+
+    def _keep(self, kept: _Kept, owner: Any) -> None:
+        self._unknown[id(owner)] = kept._replace(owner=owner)
+        track_copies(kept.kind, _on_copy)
+
+    def pass_on(self, original: Any, successor: Any) -> None:
+        """Give the unknown fields of an object to another of its class, unless that has its own."""
+        if (kept := self._unknown.get(id(original))) is not None and type(successor) is type(original):
+            self._unknown.setdefault(id(successor), kept._replace(owner=successor))
+
+    def encoded(self, layout: Layout, value: Any, written: Any) -> None:
+        """Add the unknown fields to an object's JSON."""
+        if not self._unknown:
+            return
+        if layout.fields is not None or isinstance(value, dict):
+            self._write(layout.kind, value, written, [id(value)])
+            return
+        for message, part in messages_in(value, written):
+            keys: list[int | bytes] = [*markers_of(message)] if is_google(message) else []
+            if not is_google(message) or (message is self._state and not keys):
+                keys = [id(message)]
+            self._write(type(message), message, part, keys)
+
+    def _write(self, kind: type, value: Any, written: Any, keys: Iterable[int | bytes]) -> None:
+        found = [self._unknown[key].fields for key in keys if key in self._unknown]
+        for fields in found:
+            _restore(written, fields)
+        if self._restored is not None and self._new_kinds is not None:
+            self._restored.update(map(id, found))
+            if not found and id(value) not in self._objects:
+                self._new_kinds.add(kind)
+
+    def encode_state(self, encode: Callable[[Any], Any], original: Any, state: Any) -> tuple[Any, set[str]]:
+        """Return the JSON of a state. ``original`` is the one that was read, whose fields pass to any successor.
+
+        Also returns the unknown fields that are gone with their object while there is a new one of its class, which
+        may be a copy that could not be tracked.
+        """
+        self.pass_on(original, state)
+        restored, new_kinds = set[int](), set[type]()
+        self._state, self._restored, self._new_kinds = state, restored, new_kinds
+        try:
+            written = visiting(self, encode, state)
+        finally:
+            self._state = self._restored = self._new_kinds = None
+        lost = (kept for kept in self._unknown.values() if kept.kind in new_kinds and id(kept.fields) not in restored)
+        return written, {name for kept in lost for name in kept.names()}
+
+
+def _on_copy(original: Any, copy: Any) -> None:
+    # During a conversion, a constructor may copy its fields.
+    unknown = visitor.get() or getattr(calling.get(), "unknown", None)
+    if isinstance(unknown, UnknownFields):
+        unknown.pass_on(original, copy)
+
+
+def _restore(written: Any, unknown: Any) -> None:
+    tags.latest[0] = object()  # the fields may have tags
+    if isinstance(unknown, Parsed):
+        unknown.restore(written)
+    elif isinstance(written, list):
+        written.extend(unknown)
+    else:
+        written.update(unknown)

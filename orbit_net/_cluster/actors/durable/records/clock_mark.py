@@ -1,0 +1,50 @@
+"""Notices that the wall clock has gone back, even across a restart, and finds the reminders that this has stranded.
+
+A periodic reminder that was scheduled by a clock a year ahead is not due for a year after that clock is corrected, and
+the index shows nothing unusual. So the nodes keep the latest time at which any such reminder was scheduled in a record
+of its own. If that time is in the future, a node reads the records of all pending reminders once.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
+from orbit_net._cluster.actors.durable.records.document import expecting_document, parse_record
+from orbit_net._cluster.actors.durable.records.reminders import read_reminders
+from orbit_net._cluster.state.store import Conflict, Due, Write
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.state.store import StateStore
+
+MARK: Final = "#clock"
+"""The ID of the record. No actor's ID starts with ``#``."""
+BEYOND: Final = 1 << 62
+"""The record's ``due`` is the time plus this, so it is the last entry of the index and is never due."""
+
+
+async def read_mark(store: StateStore) -> int:
+    """Return the marked time in milliseconds since the epoch, or 0."""
+    entries = await store.due(BEYOND + (BEYOND >> 1), after=Due(BEYOND, ""), limit=1)
+    return entries[0].due - BEYOND if entries else 0
+
+
+async def write_mark(store: StateStore, now: int, *, replacing: int) -> None:
+    """Set the marked time, unless another node has changed it since it was read as ``replacing``."""
+    record = await store.load(MARK)
+    version, due = (0, None) if record is None else (record.version, record.due)
+    if (due or BEYOND) - BEYOND == replacing:
+        with suppress(Conflict):
+            await store.commit([Write(MARK, version, 0, b'{"format":1}', BEYOND + now, due)])
+
+
+async def is_stranded(store: StateStore, actor: str, now: int) -> bool:
+    """Return whether an actor has a reminder that was scheduled by a clock which has since gone back."""
+    record = await store.load(actor)
+    try:
+        with expecting_document():
+            reminders = {} if record is None else read_reminders(parse_record(record.data))
+    except Mismatch:  # reported when the actor is activated
+        return False
+    return any(one.corrected(now) is not one for one in reminders.values())

@@ -1,0 +1,93 @@
+"""The stored form of an actor: one JSON document with its state, reminders and receipts. No I/O.
+
+docs/reference/durable-actors.md describes the format. All times are milliseconds since the epoch.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit_net._base.strict_json import read_json, write_unicode_json
+from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
+from orbit_net._cluster.actors.durable.encoding.tags import with_tags
+from orbit_net._cluster.actors.durable.records.receipts import Receipts, read_receipts
+from orbit_net._cluster.actors.durable.records.reminders import Reminder, read_reminders
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
+    from orbit_net._cluster.actors.durable.encoding.state import StoredState
+
+FORMAT: Final = 1
+"""A reader of this format ignores the fields that it does not know, so optional ones can be added."""
+ARCHIVED: Final = 2
+"""Format 1, but most receipts are in a second record: see :mod:`archive`."""
+
+
+class Document(NamedTuple):
+    """The immutable content of a record. ``state`` is None if it was deleted or never changed."""
+
+    state: StoredState | None = None
+    reminders: Mapping[str, Reminder] = MappingProxyType({})
+    receipts: Receipts = Receipts()
+
+    @property
+    def due(self) -> int | None:
+        """The time of the earliest reminder, or None."""
+        return min(one.next_attempt for one in self.reminders.values()) if self.reminders else None
+
+    def with_reminder(self, name: str, reminder: Reminder | None) -> Document:
+        """Return the document with a reminder added, replaced or removed."""
+        reminders = dict(self.reminders)
+        if reminder is None:
+            reminders.pop(name, None)
+        else:
+            reminders[name] = reminder
+        return Document(self.state, reminders, self.receipts)
+
+    def text(self, schema_version: int) -> str:
+        """Return the document as JSON."""
+        state, reminders, receipts = self
+        body = "null" if state is None else f'{state.text},"tags":{state.tags}' if state.tags else state.text
+        if reminders:
+            body += f',"reminders":{write_unicode_json({name: one.fields() for name, one in reminders.items()})}'
+        return f'{{"format":{FORMAT},"schema":{schema_version},"state":{body}{receipts.fields()}}}'
+
+
+class Snapshot(NamedTuple):
+    """A document as the store has it; version 0 if there is no record."""
+
+    version: int = 0
+    fence: int = 0
+    document: Document = Document()
+
+
+@contextmanager
+def expecting_document() -> Iterator[None]:
+    """Turn the errors of reading a malformed record into :class:`Mismatch`."""
+    try:
+        yield
+    except Mismatch:
+        raise
+    except (ValueError, TypeError, KeyError, AttributeError) as error:
+        raise Mismatch("it is not a JSON document of an actor") from error
+
+
+def parse_record(data: bytes) -> dict[str, Any]:
+    """Return the JSON object of a record. Raises :class:`Mismatch`."""
+    with expecting_document():
+        stored: dict[str, Any] = read_json(data)
+        if stored["format"] not in (FORMAT, ARCHIVED):
+            raise Mismatch(f"it has format {stored['format']!r:.20}, and this release reads only 1 and 2")
+    return stored
+
+
+def read_document(stored: Mapping[str, Any], definition: ActorDefinition) -> Document:
+    """Convert a parsed record, and upgrade its state. Raises :class:`Mismatch`, or the error of the upgrade hook."""
+    with expecting_document():
+        state, version = with_tags(stored["state"], stored.get("tags")), int(stored["schema"])
+        reminders, receipts = read_reminders(stored), read_receipts(stored)
+    return Document(None if state is None else definition.upgraded(state, version), reminders, receipts)

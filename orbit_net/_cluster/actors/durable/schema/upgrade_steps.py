@@ -1,0 +1,406 @@
+"""Finds the conversions that a class's ``upgrade_state`` lacks. No I/O.
+
+An *upgrade step* converts a state of one version to the next. In this package, "step" always means that.
+
+Types do not show whether a step is needed: cents and euros may both
+be integers. A record does not show whether one has run: zero cents are zero euros. So each step is probed, and the
+history keeps the fields that it has used. A later class must convert those too. Otherwise it has a *gap*, which no
+unconverted record may pass. A step that the store has never seen is required only by ``strict_upgrades``: a correct
+class may have raised its version without one.
+
+For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
+
+    if version == 1:
+        data["balance"] = data["balance"] / 100
+    if version == 2:
+        data = {name: value for name, value in data.items() if value is not None}
+
+1. Version 2 starts. The probe of step 1 ends at the division, so the history records that it converts
+   ``state.balance``.
+2. Version 3 starts. No placeholder is None, so step 2 has no effect on them, and is recorded as converting nothing.
+   It still runs on every record.
+3. A later class loses step 1. Its probe no longer uses ``state.balance``, which is a gap. A record of version 1 fails
+   and stays as it is, until the step is back or an operator accepts the gap. Records of version 2 are read.
+4. A later class loses step 2. There is no evidence of that, so nothing fails.
+
+A probe therefore has three outcomes. It *sees* a step that uses a field. It *rules out* a step if the hook returns the
+state without touching it. Otherwise it cannot tell, as for step 2.
+
+0.4.0 records no steps, so its schemas only suggest one: the version that first had a hook probably needed it. That is
+a guess. If the probe does not see the step, it becomes a warning, unless the hook is gone, or a new version arrives
+whose probe rules the step out.
+
+Only ``state check`` runs the hook on samples.
+"""
+
+from __future__ import annotations
+
+import re
+from copy import deepcopy
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from orbit_net._cluster.actors.durable.definition import GapCheck, state_type_of
+from orbit_net._cluster.actors.durable.encoding.classes import is_message
+from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
+from orbit_net._cluster.actors.durable.encoding.leaves import differences, leaves_of
+from orbit_net._cluster.actors.durable.schema.history import MAX_SCHEMAS, Step
+from orbit_net._cluster.actors.durable.schema.rules import Finding, Verdict, compare_types
+from orbit_net._cluster.actors.durable.schema.samples import sample_of
+from orbit_net._cluster.actors.durable.schema.schemas import digest, field_names
+from orbit_net._cluster.actors.durable.schema.step_probe import WHOLE, effect_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
+    from orbit_net._cluster.actors.durable.encoding.leaves import Leaves
+    from orbit_net._cluster.actors.durable.schema.history import History
+    from orbit_net._cluster.actors.durable.schema.schemas import ActorSchema
+
+
+class Gap(NamedTuple):
+    """The values of a version that are not converted.
+
+    Attributes:
+        version: The version whose step is at fault.
+        paths: The values.
+        changes: Their renames, if the step exists and each record must show whether it is affected.
+    """
+
+    version: int
+    paths: tuple[str, ...]
+    changes: tuple[Finding, ...] = ()
+
+    @property
+    def code(self) -> str:
+        """The code with which an operator declares that they need no conversion."""
+        return digest(self[:2])
+
+    @property
+    def finding(self) -> Finding:
+        """The gap as a finding."""
+        cause = self.changes[0].example if self.changes else "the step for it is missing"
+        return Finding("step", ", ".join(self.paths[:5]), f"it is left as in version {self.version}, and {cause}")
+
+    def check(self, message: str) -> GapCheck:
+        """Return the check that a class applies to each record that it upgrades."""
+        return GapCheck(self.version, self.affects, waits_for_last_step=bool(self.changes), message=message)
+
+    def affects(self, before: Leaves, after: Leaves) -> bool:
+        """Return whether a record is unconverted, given its values at this version and after the last step.
+
+        Without ``changes``, ``after`` has the values after the step at fault.
+        """
+        if not self.changes:
+            return not any(_has(differences(before, after), _names(path)) for path in self.paths)
+        # A step may leave a zero to the new field's default.
+        before = {path: values for path, values in before.items() if any(value for _, value in values)}
+        return any(_is_left(one, before, after) for one in self.changes)
+
+
+class StepReview(NamedTuple):
+    """The steps of a class, compared with those of a history.
+
+    Attributes:
+        history: The history with the steps of the class.
+        gaps: The gaps that no operator has accepted.
+        warnings: A finding for each guessed step that the probe does not see. The history no longer has those.
+    """
+
+    history: History
+    gaps: list[Gap]
+    warnings: list[Finding]
+
+
+def _names(path: str) -> list[str]:
+    return re.sub(r"\[\w*\]", "", path).split(".")
+
+
+def _has(paths: Iterable[str], names: Collection[str]) -> bool:
+    return any(set(names) <= set(path.split(".")) for path in paths)
+
+
+def _is_left(change: Finding, before: Leaves, after: Leaves) -> bool:
+    """Return whether a state has the value that a change concerns, and the hook has neither changed nor copied it."""
+    changed, names = differences(before, after), _names(change.path)
+    while len(names) > 2 and not _has(before, names):  # the fields of a tuple have no names in JSON
+        names.pop()
+    is_copied = change.target and _has(changed, _names(change.target))
+    values = (value for path in before if _has([path], names) for _, value in before[path])
+    return any(one is not None for one in values) and not _has(changed, names) and not is_copied
+
+
+def _tried(definition: ActorDefinition, sample: Any, versions: Iterable[int]) -> Any:
+    """Return a sample after some steps, or the error of one."""
+    data = deepcopy(sample)
+    try:
+        for version in versions if definition.has_hook else ():
+            data = definition.upgrade_step(data, version)
+    except Exception as error:  # noqa: BLE001 - the hook may raise anything
+        return error
+    except SystemExit as error:
+        return RuntimeError(error)
+    return data
+
+
+def _read(definition: ActorDefinition, sample: Any, version: int) -> Leaves | Exception:
+    """Return the values that the class gets from a sample of a version, or the error."""
+    data = _tried(definition, sample, range(version, definition.version))
+    try:
+        return data if isinstance(data, Exception) else leaves_of(definition.state.known(data))
+    except Exception as error:  # noqa: BLE001 - so may a constructor
+        return error
+
+
+def _has_step(definition: ActorDefinition, version: int, sample: Any = None) -> bool:
+    return bool(effect_of(definition, version, sample).paths)
+
+
+def _may_have_step(definition: ActorDefinition, version: int) -> bool:
+    """Return whether the hook touches the state at all. Without a sample, the state itself is a placeholder."""
+    return _has_step(definition, version, sample=None)
+
+
+def _has_unused_step(definition: ActorDefinition) -> bool:
+    return _has_step(definition, definition.version) and not _has_step(definition, definition.version + 1)
+
+
+def _changes(old: ActorSchema, new: ActorSchema) -> list[Finding]:
+    return compare_types(old, new, old["state"], new["state"], "state")
+
+
+def _renames(history: History, version: int, schema: ActorSchema) -> list[Finding]:
+    schemas = (one.schema for one in history.entries if one.schema["version"] == version)
+    return [one for old in schemas for one in _changes(old, schema) if one.verdict is Verdict.ERROR and one.target]
+
+
+def _unambiguous(renames: list[Finding]) -> list[Finding]:
+    """Drop each target that several fields share: setting it does not show which of them was converted."""
+    example = "its stored values would be hidden; once they are converted, remove the old key"
+    return [
+        one._replace(target="", example=example)
+        if any(other.target == one.target and other.path != one.path for other in renames)
+        else one
+        for one in renames
+    ]
+
+
+def _last_schema(history: History, version: int) -> ActorSchema | None:
+    schemas = [*(one.schema for one in history.entries), history.previous]
+    return next((one for one in reversed(schemas) if one is not None and one["version"] == version), None)
+
+
+def _first_hook_changes(history: History, version: int) -> list[Finding] | None:
+    """Return the changes from a version to the next, or None unless the next was the first one with a hook."""
+    hooked = [one.schema for one in history.entries if one.schema["version"] > 1 and "hook" not in one.schema]
+    first = min(hooked, key=lambda one: one["version"], default=None)
+    if first is None or first["version"] != version + 1:
+        return None
+    return _changes(_last_schema(history, version) or first, first)
+
+
+def _retypings(changes: Iterable[Finding]) -> list[Finding]:
+    """Drop the changes for which a hook may only have filled in defaults."""
+    return [one for one in changes if one.rule not in ("added", "removed")]
+
+
+def _is_suggested(history: History, version: int, schema: ActorSchema) -> bool:
+    """Return whether the schemas suggest a step that is not recorded, as none is under 0.4.0."""
+    changes = _first_hook_changes(history, version)
+    if changes is None:
+        return False
+    previous = history.previous or schema
+    is_retyped = bool(_retypings(changes))
+    if "hook" in schema:  # the mark of a class without one
+        return "hook" not in previous or is_retyped or not changes
+    is_raised = schema["version"] > previous["version"]
+    return schema["version"] > version + 1 and (is_retyped or (is_raised and not changes))
+
+
+def _first_step(history: History, definition: ActorDefinition, version: int, schema: ActorSchema) -> Step:
+    """Return what the schemas show of a step that is not recorded, or was rolled back."""
+    own = _last_schema(history, version)
+    sample = None if own is None else sample_of(own)
+    is_new = (history.previous or schema)["version"] <= version
+    latest = _changes(own, schema) if own is not None and is_new else []
+    renamed = {one.path for one in _renames(history, version, schema) if one in latest}
+    step = history.steps.get(version, Step())._replace(sample=sample, suspects=tuple(sorted(renamed)))
+    if definition.is_strict:
+        return step._replace(converts=step.converts or (WHOLE,))
+    if step.converts:
+        # The class that was rolled back has returned. Its step exists, and need not convert what it never did.
+        has_returned = history.has(schema) and _has_step(definition, version, sample)
+        return step._replace(converts=()) if has_returned else step
+    is_misnumbered = (
+        is_new
+        and version + 1 == definition.version
+        and _has_unused_step(definition)
+        and effect_of(definition, definition.version, sample).needed
+    )
+    if is_misnumbered or (version not in history.steps and _is_suggested(history, version, schema)):
+        return step._replace(converts=(WHOLE,), is_certain=False)
+    return step
+
+
+def _is_unfounded_in_record(history: History, definition: ActorDefinition, version: int) -> bool:
+    """Return whether a step that 0.5.0 has recorded may be its guess, and nothing else speaks for a refusal."""
+    changes = _first_hook_changes(history, version)
+    if changes is None or all(one.schema["version"] <= version + 1 for one in history.entries):
+        return False  # 0.5.0 has guessed only the first step, and only for a later version
+    if _may_have_step(definition, version):
+        return True
+    # The step never existed, or it is deleted. Keep the refusal if that could turn cents into euros: a step for a
+    # float is recorded with its path, and an unreadable value fails by itself, but Decimal() leaves an opaque step.
+    retypings = _retypings(changes)
+    return bool(retypings) and all(one.verdict is Verdict.FAILURE or one.wider == "float" for one in retypings)
+
+
+def _is_unfounded(history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: Step) -> bool:
+    """Return whether a step that the probe does not see is only a guess, which must not fail a record."""
+    if step.is_certain or not step.converts or definition.is_strict or not definition.has_hook:
+        return False
+    if _has_step(definition, version, step.sample):
+        return False
+    running = (history.previous or schema)["version"]
+    if not history.steps.get(version, Step()).converts:  # the guess is that of _first_step
+        is_new_version = schema["version"] > running and not history.has(schema)
+        return not is_new_version or _may_have_step(definition, version)
+    if running <= version:  # it was rolled back
+        return history.has(schema) and _may_have_step(definition, version)
+    return _is_unfounded_in_record(history, definition, version)
+
+
+def _may_have_steps(history: History, definition: ActorDefinition, version: int, sample: Any) -> bool:
+    """Return whether the hook may have all steps from a version to the next one that was deployed."""
+    later = [one.schema["version"] for one in history.entries if one.schema["version"] > version]
+    skipped = range(version + 1, min([definition.version, *later]))
+    has_first = _has_step(definition, version, sample) if definition.is_strict else _may_have_step(definition, version)
+    return has_first and all(_may_have_step(definition, one) for one in skipped)
+
+
+def _gap(history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: Step) -> Gap | None:
+    used, _, is_complete, _ = effect_of(definition, version, step.sample)
+    lost = set(step.converts) - used if is_complete else set()
+    if used and (WHOLE in lost or lost != set(step.converts)):  # the step stays, perhaps for fewer fields
+        lost &= {f"state.{name}" for name in field_names(schema)}
+    if lost:
+        return Gap(version, tuple(sorted(lost)))
+    replaced = set(step.converts) - used
+    changes = [one for one in _renames(history, version, schema) if one.path in step.suspects]
+    if definition.is_strict:
+        changes = _unambiguous(changes)
+    else:
+        changes = [one for one in changes if one.path not in used and replaced & {one.path, WHOLE}]
+    return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes)) if changes else None
+
+
+def review_steps(history: History, definition: ActorDefinition, schema: ActorSchema) -> StepReview:
+    """Probe the steps of a class, and compare them with those of a history."""
+    steps, approved = dict(history.steps), history.approved
+    gaps: list[Gap] = []
+    warnings: list[Finding] = []
+    recent = range(max(1, definition.version - MAX_SCHEMAS), definition.version)
+    for version in sorted({*steps, *recent, *(one.schema["version"] for one in history.entries)}):
+        if version >= definition.version:
+            continue
+        is_known = version in steps and (history.previous or schema)["version"] > version
+        step = steps[version] if is_known else _first_step(history, definition, version, schema)
+        if _is_unfounded(history, definition, schema, version, step):
+            step = step._replace(converts=())
+            if any(one["version"] <= version for one in history.stored):
+                example = f"the values of version {version} are read as the hook returns them"
+                warnings.append(Finding("unseen", "state", example))
+        step = step._replace(is_certain=True)  # later starts must not judge it again, when this class is no longer new
+        if (gap := _gap(history, definition, schema, version, step)) is not None and (
+            gap.code in approved or history.accepts_no_hook(version, schema)
+        ):
+            approved = tuple(one for one in approved if one != gap.code)
+            step, gap = Step(step.sample), None
+        if gap is not None:
+            gaps.append(gap)
+        # A step that a release has done without stays optional: the hook of a later version may ignore its argument.
+        is_optional = is_known and not step.converts and definition.version > version + 1
+        if gap is None and not is_optional:
+            needed = effect_of(definition, version, step.sample).needed
+            if needed != {WHOLE} or not step.converts:
+                step = step._replace(converts=tuple(sorted(needed)))
+        steps[version] = step
+    return StepReview(replace(history, steps=steps, approved=approved), gaps, warnings)
+
+
+def expected_gaps(history: History, definition: ActorDefinition, gaps: Iterable[Gap]) -> list[Gap]:
+    """Return the gaps that an actor may still have to pass, and that their sample does not pass."""
+    found = []
+    for gap in gaps:
+        if any(one["version"] <= gap.version for one in history.stored):
+            sample = history.steps[gap.version].sample
+            after = _tried(definition, sample, range(gap.version, definition.version)) if gap.changes else sample
+            if gap.affects(leaves_of(sample), leaves_of(after)):
+                found.append(gap)
+    return found
+
+
+def hook_failures(history: History, definition: ActorDefinition, schema: ActorSchema) -> list[Finding]:
+    """Return why the hook cannot make the state of an earlier version readable, as far as samples show that."""
+    found = []
+    for old in history.stored if definition.has_hook else ():
+        if (version := old["version"]) < definition.version:
+            sample = sample_of(old)
+            error, result = _tried(definition, sample, [version]), _read(definition, sample, version)
+            is_refused = isinstance(error, Exception) and repr(error) == repr(_tried(definition, ..., [version]))
+            is_refused |= isinstance(error, KeyError) and repr(error) == repr(
+                effect_of(definition, version, sample).missing
+            )
+            if is_refused or isinstance(error, Mismatch):
+                found.append(Finding("step", "state", f"version {version} fails with {error!r}"))
+            after = _tried(definition, sample, range(version, definition.version))
+            if isinstance(result, Exception) and not isinstance(after, Exception):
+                found += [
+                    Finding("step", path, f"the hook returns a {type(value).__name__}, which is no JSON value")
+                    for path, values in leaves_of(after).items()
+                    for _, value in values
+                    if not isinstance(value, str | int | float | tuple | None)
+                ]
+            for one in _changes(old, schema):
+                if one.verdict is Verdict.FAILURE and not isinstance(after, Exception):
+                    is_shown = isinstance(result, Mismatch) and _names(result.path)[:2] == _names(one.path)[:2]
+                    is_used = one.path in effect_of(definition, version, sample).paths  # perhaps only for some values
+                    is_trusted = _may_have_steps(history, definition, version, sample) and (is_used or not is_shown)
+                    if not is_trusted and _is_left(one, leaves_of(sample), leaves_of(after)):
+                        found.append(one)
+    return list(dict.fromkeys(found))
+
+
+def hook_leftovers(history: History, definition: ActorDefinition, schema: ActorSchema) -> list[Finding]:
+    """Return the values that the hook leaves under a name which the class does not read, as samples show them."""
+    found = []
+    for old in history.stored if definition.has_hook else ():
+        if (version := old["version"]) >= definition.version:
+            continue
+        sample = sample_of(old)
+        if not isinstance(after := _tried(definition, sample, range(version, definition.version)), dict):
+            continue
+        if not definition.is_strict:  # or they are gaps
+            renames = [one for one in _renames(history, version, schema) if one.path in history.steps[version].suspects]
+            left = [one for one in _unambiguous(renames) if _is_left(one, leaves_of(sample), leaves_of(after))]
+            found += [Gap(version, (one.path,), (one,)).finding for one in left]
+        # ProtoJSON accepts two names for a field.
+        if old == history.previous and not is_message(state_type_of(definition.actor_class)):
+            stray = sorted(map(str, after.keys() - {*sample, *field_names(schema)}))
+            found += [
+                Finding("step", f"state.{name}", "the hook sets it, but no field has that name") for name in stray
+            ]
+    return list(dict.fromkeys(found))
+
+
+def hook_warnings(history: History, definition: ActorDefinition) -> list[Finding]:
+    """Return a finding for a step that can never run, and for a new version without a step."""
+    found, version = [], definition.version
+    if definition.has_hook and (version == 1 or _has_unused_step(definition)):
+        found.append(Finding("unused", "state", f"it is called only for versions below {version}"))
+    if (previous := history.previous) is not None:
+        for one in range(previous["version"], version)[:MAX_SCHEMAS]:
+            if not _has_step(definition, one, sample_of(previous) if one == previous["version"] else None):
+                return [*found, Finding("unconverted", "state", f"the values of version {one} are read as they are")]
+    return found

@@ -1,0 +1,1 @@
+"""Runs one turn of an actor: load, run, decide and save, alone or in a transaction."""

@@ -1,0 +1,221 @@
+"""The receipts of deleted actors go once they have expired, and nothing else changes."""
+
+import json
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import anyio
+import pytest
+
+from orbit_net._cluster.actors.durable.background import sweeper
+from orbit_net._cluster.actors.durable.header import Header
+from orbit_net._cluster.actors.durable.records.archive import archive_of
+from orbit_net._cluster.actors.durable.records.receipts import Receipts, read_receipts
+from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
+from orbit_net._cluster.state.store import Write
+from orbit_net.actors import Actor
+from orbit_net.errors import StorageError
+from orbit_net.testing import ActorCluster, virtual_time
+from support.wallets import ScriptedStore
+
+pytestmark = pytest.mark.anyio
+
+HOUR = 3_600
+THEN = 1_800_000_000_000
+LATER = THEN + 24 * HOUR * 1_000
+SECRET = "12 Secret Street"
+KEYS = {"forgotten": 0, "receipts": {"order-7": [THEN, "5c1e0d7a9b3f2e41", json.dumps(SECRET), None]}}
+TOMBSTONE = {"format": 1, "schema": 1, "state": None, "keys": KEYS}
+SWEPT = {"format": 1, "schema": 1, "state": None}
+
+
+@dataclass
+class Basket:
+    address: str = ""
+
+
+class Order(Actor[Basket]):
+    runs = 0
+
+    async def ship(self, address: str) -> str:
+        self.runs += 1
+        self.state.address = address
+        return address
+
+    async def forget(self) -> None:
+        self.delete_state()
+
+    async def count_runs(self) -> int:
+        return self.runs
+
+
+@asynccontextmanager
+async def sweeping(store):
+    """Yield a cluster that checks hourly, as a node does."""
+    cluster = ActorCluster([Order], store=store)
+    cluster._node._parts.durable().sweep_interval = sweeper.CHECK_INTERVAL
+    async with virtual_time():
+        cluster._epoch = THEN // 1_000 - anyio.current_time()
+        async with cluster:
+            yield cluster
+
+
+async def sweep(store, now=LATER):
+    async with virtual_time():
+        await sweeper.sweep(store, lambda: now)
+
+
+def store_with(**documents):
+    store = ScriptedStore()
+    for key, document in documents.items():
+        store.put(f"Order/{key}", document, fence=7)
+    return store
+
+
+async def test_results_stay_for_a_day_and_then_go_without_a_call():
+    store = ScriptedStore()
+    async with sweeping(store) as cluster:
+        for number in range(20):
+            await cluster.actor(Order, "o", idempotency_key=f"request-{number}").ship(SECRET)
+        await cluster.actor(Order, "o").forget()
+        await anyio.sleep(23.5 * HOUR)
+        assert await cluster.actor(Order, "o", idempotency_key="request-3").ship(SECRET) == SECRET
+        assert store.document("Order/o")["state"] is None
+        await anyio.sleep(1.5 * HOUR)
+        data, commits = store.records["Order/o"].data, len(store.commits)
+        assert b"Secret" not in data
+        assert b"request" not in data
+        assert len(data) < 200
+        await anyio.sleep(30 * HOUR)
+        assert len(store.commits) == commits
+
+
+async def test_results_go_within_37_hours_in_a_users_test_too(actor_cluster):
+    cluster = await actor_cluster(Order)
+    await cluster.actor(Order, "o", idempotency_key="request").ship(SECRET)
+    await cluster.actor(Order, "o").forget()
+    await anyio.sleep(37 * HOUR)
+    assert await cluster.actor(Order, "o", idempotency_key="request").ship("elsewhere") == "elsewhere"
+
+
+async def test_actor_that_stays_active_does_not_notice_the_sweep():
+    store = ScriptedStore()
+    async with sweeping(store) as cluster:
+        order = cluster.actor(Order, "o")
+        await order.ship(SECRET)
+        await order.forget()
+        loads = store.loads
+        assert await order.count_runs() == 1
+        assert store.loads == loads
+        await anyio.sleep(26 * HOUR)
+        assert "-" in store.document("Order/o")["slots"]["receipts"]
+        await order.ship("elsewhere")
+        assert await order.count_runs() == 2
+
+
+@pytest.mark.parametrize("lead", [0, 3 * 24 * HOUR * 1_000])
+@pytest.mark.parametrize("saved_in_a_retry", [False, True])
+async def test_delayed_attempts_are_rejected_after_the_sweep_and_new_calls_are_not(saved_in_a_retry, lead):
+    saved = Header("caller.0", 5, THEN + lead, repeated=saved_in_a_retry)
+    receipts = Receipts().with_success(saved, None, json.dumps(SECRET), THEN)
+    store = store_with(o=f'{{"format":1,"schema":1,"state":null{receipts.fields()}}}'.encode())
+    await sweep(store)
+    assert b"Secret" not in store.records["Order/o"].data
+    swept = read_receipts(store.document("Order/o"))
+    assert swept.earlier_outcome(saved._replace(repeated=True), None, LATER).platform == SAVE_IN_DOUBT
+    if saved_in_a_retry:
+        assert swept.earlier_outcome(saved._replace(repeated=False), None, LATER).platform == SAVE_IN_DOUBT
+    for new in (Header(), Header("caller.0", 6, LATER + lead), Header("other.0", 1, LATER, repeated=True)):
+        assert swept.earlier_outcome(new, None, LATER) is None
+
+
+async def test_only_expired_receipts_of_records_without_state_go():
+    newer = {"forgotten": 0, "receipts": {"caller.0": [THEN + 1, 1, "null", None]}}
+    kept = {
+        "alive": TOMBSTONE | {"state": {"address": SECRET}},
+        "edited": {"state": {}, "format": 1, "schema": 1, "keys": KEYS},
+        "recent": TOMBSTONE | {"slots": newer},
+        "damaged": b'{"format":1,"state":nu',
+        "odd": TOMBSTONE | {"keys": 5},
+        "future": TOMBSTONE | {"format": 3},
+        "lost-archive": TOMBSTONE | {"format": 2},
+        "swept": SWEPT,
+    }
+    store = store_with(**kept, zz=TOMBSTONE | {"unknown": "é"})
+    await sweep(store)
+    assert [write.actor for writes in store.commits for write in writes] == ["Order/zz"]
+    assert store.document("Order/zz") == SWEPT | {"unknown": "é"}
+    assert store.records["Order/zz"].fence == 7
+
+
+async def test_reminders_of_an_actor_without_state_stay_in_the_index():
+    reminders = {"ring": {"method": "ring", "arguments": [1.5], "due": LATER + 5, "every": None}}
+    store = ScriptedStore()
+    store.apply([Write("Order/o", 0, 0, json.dumps(TOMBSTONE | {"reminders": reminders}).encode(), LATER + 5)])
+    await sweep(store)
+    assert store.document("Order/o") == SWEPT | {"reminders": reminders}
+    assert await store.due(LATER + 5, limit=2) == [(LATER + 5, "Order/o")]
+
+
+@pytest.mark.parametrize("record", [TOMBSTONE, TOMBSTONE | {"format": 2, "keys": {"forgotten": 0, "receipts": {}}}])
+async def test_archived_receipts_go_too(record):
+    store = store_with(o=record)
+    store.put(archive_of("Order/o"), {"format": 1, "actor": "Order/o", "keys": KEYS})
+    await sweep(store)
+    assert store.document("Order/o") == SWEPT
+    assert not any(b"Secret" in one.data for one in store.records.values())
+
+
+async def test_save_during_the_sweep_is_not_overwritten():
+    async def save_first(writes):
+        store.put("Order/a", TOMBSTONE | {"state": {"address": "new"}}, fence=8)
+        return store.apply(writes)
+
+    store = store_with(a=TOMBSTONE, b=TOMBSTONE)
+    store.script = [save_first]
+    await sweep(store)
+    assert store.document("Order/a")["state"] == {"address": "new"}
+    assert store.document("Order/b") == SWEPT
+
+
+async def test_large_store_is_swept_once_in_twelve_hours_and_another_node_continues(monkeypatch):
+    monkeypatch.setattr(sweeper, "_PAGE", 2)
+    monkeypatch.setattr(sweeper, "_PAGES_PER_SAVE", 2)
+    store = store_with(**dict.fromkeys("abcdefghij", TOMBSTONE))
+    store.script = [store_commit(store)] * 5 + [StorageError("down")]
+    with pytest.raises(StorageError):
+        await sweep(store)
+    assert store.document("#sweep") == {"format": 1, "after": "Order/d", "at": LATER}
+    await sweep(store, LATER + 60_000)  # the first node may still be at work
+    assert store.document("Order/j") == TOMBSTONE
+
+    store.put("Order/a", TOMBSTONE, fence=7)
+    await sweep(store, LATER + HOUR * 1_000)
+    await sweep(store, LATER + 12 * HOUR * 1_000)
+    assert (store.document("Order/a"), store.document("Order/j")) == (TOMBSTONE, SWEPT)
+    await sweep(store, LATER + 13 * HOUR * 1_000)
+    assert store.document("Order/a") == SWEPT
+
+
+def store_commit(store):
+    async def commit(writes):
+        return store.apply(writes)
+
+    return commit
+
+
+@pytest.mark.parametrize("progress", [b"{", b"[]", {"after": 1, "at": 2}, {"after": "", "at": LATER * 2}])
+async def test_damaged_progress_or_that_of_a_wrong_clock_does_not_stop_sweeps(progress):
+    store = store_with(o=TOMBSTONE)
+    store.put("#sweep", progress)
+    await sweep(store)
+    assert store.document("Order/o") == SWEPT
+
+
+async def test_sweep_that_fails_is_logged_and_repeated(caplog):
+    store = store_with(o=TOMBSTONE)
+    store.script = [StorageError("the disk is full")]
+    async with sweeping(store):
+        await anyio.sleep(26 * HOUR)
+    assert caplog.text.count("failed to remove the receipts of deleted actors") == 1
+    assert store.document("Order/o") == SWEPT
