@@ -16,11 +16,11 @@ class _MovedModules:
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if not name.startswith("orbit_net.") or name.startswith("orbit_net._"):
+        if not name.startswith("orbit_net."):
             return None
-        from orbit_net._base.moved import spec_of  # noqa: PLC0415 - most programs never need the table
+        from orbit_net._base import moved, relocated  # noqa: PLC0415 - most programs never need the tables
 
-        return spec_of(name)
+        return relocated.spec_of(name) or moved.spec_of(name)
 
 
 sys.meta_path.append(_MovedModules)

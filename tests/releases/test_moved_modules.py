@@ -12,6 +12,7 @@ import subprocess
 import sys
 import typing
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -20,10 +21,12 @@ from website.reference import public
 import orbit_net.client
 import orbit_net.messaging
 from orbit_net._base.public import is_value
-from orbit_net.actors import Actor
+from orbit_net._base.relocated import RELOCATED
+from orbit_net.actors import Actor, ActorServer
 from orbit_net.client import Channel
 from orbit_net.server import Server
 from support.api_check import read_lines
+from support.releases import COMMITS, check_out
 
 HERE = Path(__file__).parent
 pytestmark = pytest.mark.once
@@ -92,6 +95,29 @@ def test_pickles_of_an_earlier_release_load():
         assert (type(loaded), repr(loaded)) == (type(expected), repr(expected))
         if not isinstance(loaded, type) or is_value(loaded):
             assert b"orbit_net._" not in pickle.dumps(loaded), expression
+
+
+@pytest.mark.slow
+def test_relocated_module_is_found_at_its_former_path():
+    for former, current in RELOCATED.items():
+        assert import_module(former) is import_module(current)
+
+
+@pytest.mark.slow
+def test_every_module_of_the_last_release_can_still_be_found(tmp_path):
+    """A pickle may name any of them. The three that are gone held only the state of a running event loop."""
+    tree = check_out([*COMMITS.values()][-1], tmp_path, "orbit_net")
+    paths = [path.relative_to(tree).with_suffix("") for path in (tree / "orbit_net").rglob("[a-z]*.py")]
+    names = {".".join(path.parts) for path in paths}
+    assert {name for name in names if find_spec(name) is None} == {
+        "orbit_net._cluster.actors.caller_limit",
+        "orbit_net._rpc.interceptors.adaptive_limit",
+        "orbit_net._rpc.pacer",
+    }
+
+
+def test_pickle_that_names_a_former_private_module_loads():
+    assert pickle.loads(b"corbit_net._cluster.actors.actor_server\nActorServer\n.") is ActorServer
 
 
 def test_public_value_and_error_classes_report_a_public_module_as_their_module():

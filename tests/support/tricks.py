@@ -16,7 +16,7 @@ FRAMES = {
 
 PATCHES = {
     "_cluster/actors/durable/encoding/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
-    "_cluster/actors/durable/encoding/copies.py": "wraps the constructor and copy methods of a class with unknown fields",
+    "_cluster/actors/durable/encoding/copies.py": "wraps how a class with unknown fields is built and copied",
     "_rpc/client/betterproto_compat.py": "wraps the streaming methods of betterproto's ServiceStub",
     "_tools/cli/encoding.py": "replaces a missing sys.stdout or sys.stderr, in the command line only",
     "grpcio/_install.py": "registers the adapter as the module grpc, on request",
@@ -29,13 +29,14 @@ EXCEPTION_TEXTS = {
 """Decisions that depend on the wording of another library's exception. Each needs a probe of that wording."""
 
 PLACEHOLDERS = {
-    "_cluster/actors/durable/schema/step_probe.py": "calls a class's upgrade_state with placeholders for the stored values",
+    "_cluster/actors/durable/schema/step_probe.py": "calls upgrade_state with placeholders for stored values",
 }
 """Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
     "_base/deprecation.py",
     "_base/public.py",
+    "_base/relocated.py",
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/definition.py",
     "_rpc/codec/generators/compilation.py",
