@@ -59,7 +59,11 @@ def stranded_sender_error() -> ConfigurationError | None:
 
 
 def _forks_on_trio() -> tuple[str, ...]:
-    return _find_forks(len(sys.modules)) if current_backend().asyncio_task is None else ()
+    try:
+        is_trio = current_backend().asyncio_task is None
+    except RuntimeError:  # the thread of a blocking client, which has no event loop
+        return ()
+    return _find_forks(len(sys.modules)) if is_trio else ()
 
 
 @lru_cache(maxsize=1)
