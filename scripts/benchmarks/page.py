@@ -33,6 +33,22 @@ table's first row. *orbit_net* is the native API, and *adapter* is the grpcio pr
 
 """
 _FOOT = """\
+## Floors
+
+Some figures cannot be reached by any design in pure Python. These floors come from bare prototypes on two AMD EPYC
+cores, with CPython 3.11. `make bench` does not repeat them.
+
+- **A small call** without deadlines, metadata or cancellation takes 22 µs on the server, and 36 µs on the client.
+- **A local actor call** takes 10 to 19 µs with a bare mailbox.
+- **Start-up:** importing the dependencies alone takes as long as grpcio's whole start.
+- **One blocking thread:** a hand-over between two threads takes 103 µs, so a bare call costs 1.04 times grpcio's.
+- **Wide messages:** listing 200 values in Python takes twice as long as encoding them in C.
+
+One connection is served by one thread on each side. So even the bare call stays at 28,000 to 38,000 calls a second, and
+one connection cannot reach 50,000. For 100,000 calls a second, divide by the rate of one process. At about 100 µs for
+each small call, that takes 10 to 12 [server processes](../grpc/workers.md), each with its own core and connection, and
+about as many for the clients.
+
 ## Reloading nginx
 
 In 200 reloads of nginx 1.22, the web client lost none of 8,066 calls over HTTP/2. Over HTTP/1.1 it lost 8 of 33,568
