@@ -1,6 +1,7 @@
 """Rules of the package that import-linter cannot state. Its contracts, in pyproject.toml, check the layers."""
 
 import ast
+from collections import Counter
 
 import pytest
 
@@ -33,7 +34,7 @@ def test_only_the_transport_opens_sockets():
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Attribute) and node.attr in OPENERS
     }
-    assert folders == {"_rpc/transport"}
+    assert folders == {"_rpc/transport/sockets"}
 
 
 @pytest.mark.slow
@@ -45,6 +46,25 @@ def test_every_module_has_a_docstring(path):
 @pytest.mark.slow
 def test_modules_have_no_import_cycle_at_run_time():
     assert cycles({name_of(path): set(imports_of(path)) - {name_of(path)} for path in WRITTEN}) == []
+
+
+@pytest.mark.slow
+def test_no_import_cycle_has_more_than_six_modules_even_with_annotations():
+    private = {name_of(path): path for path in WRITTEN if path.relative_to(ROOT).parts[0].startswith("_")}
+    graph = {name: set() for name in private}
+    for name, path in private.items():
+        for node in ast.walk(tree_of(path)):
+            if isinstance(node, ast.ImportFrom) and node.module:
+                for each in node.names:
+                    submodule = f"{node.module}.{each.name}"
+                    graph[name].add(submodule if submodule in private else node.module)
+    assert [cycle for cycle in cycles(graph) if len(cycle) > 6] == []
+
+
+@pytest.mark.slow
+def test_no_folder_of_the_implementation_is_a_long_flat_list():
+    folders = Counter(path.parent for path in WRITTEN if path.parent != ROOT and path.stem != "__init__")
+    assert {folder: count for folder, count in folders.items() if count > 30} == {}
 
 
 @pytest.mark.parametrize(

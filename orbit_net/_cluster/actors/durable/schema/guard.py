@@ -11,8 +11,8 @@ The idea
 --------
 
 Compare classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). The store has a record
-``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.schema_history`). A node
-that starts compares its schema with each of those (:mod:`.schema_rules`), and gets *findings*:
+``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.history`). A node
+that starts compares its schema with each of those (:mod:`.rules`), and gets *findings*:
 
 - A change that would silently alter or hide values is an error, and the node does not start.
 - A change that makes some records fail loudly lets it start, since no data is lost. ``state check`` reports it.
