@@ -13,18 +13,21 @@ are in its mailbox::
     C ──1, 2──▶ A ──1, 2──▶ B      A forwards its mailbox, after a lookup and perhaps a new connection
     C ─────────3──────────▶ B      C has learned of the move from the directory, and 3 arrives first
 
-B cannot repair this: it does not know that 1 and 2 exist. A retry is a second path too, through time. If a draining A
-rejects 4 and 5, each would return after its own random backoff, and 6 would not wait for either. So is a task for each
-invocation that waits, because trio runs ready tasks in any order.
+B cannot repair this: it does not know that 1 and 2 exist. Two other things reorder invocations in the same way:
+
+- Retries. If a draining A rejects 4 and 5, each would be sent again after its own random backoff, and 6 would not wait
+  for either.
+- A separate task for each waiting invocation, because trio runs ready tasks in any order.
 
 The rule
 --------
 
-**An invocation never takes another path than an earlier one that is still unanswered.** Only a response proves that an
-invocation has started, so a path can change only when nothing is on it. Two kinds of sender choose a path.
+**An invocation takes the same path as any earlier one that is still unanswered.** Only a response proves that an
+invocation has started, so a path can change only when nothing is on it. Both the caller and a forwarding node choose
+paths.
 
-The *caller* keeps a :class:`Line` for each actor that it has invocations of, and each invocation has a :class:`Place`
-in it::
+The *caller* keeps a :class:`Line` for each actor that it is invoking. Each invocation has a :class:`Place` in that
+line::
 
               ┌──────── nothing waits, and the route is known ───────┐
               │                                                      ▼
@@ -33,23 +36,35 @@ in it::
                       └───────── rejected, or its link broke ────────┘
 
 1. While invocations are sent and unanswered, a new one follows them, whatever the directory says by now. The old host
-   forwards it behind them. It does not wait, so a move adds a hop and no delay.
+   forwards it behind them. The new invocation does not wait, so a move adds a hop and no delay.
 2. An invocation that cannot be sent waits at its place, and so do all later ones. The oldest looks up the route, and
    then sends all that are ready, in one step of one task.
-3. A rejected invocation returns to its place. Before it takes a new route, the line waits for the responses on the old.
+3. A rejected invocation returns to its place. The line waits for the responses on the old route before it takes a new
+   one.
 
 A node that *forwards* keeps a :class:`Trail` for the invocations of an actor that have come the same way:
 
 4. While forwarded invocations are unanswered, the next one follows them, even if the actor is here by now.
 5. Once one is rejected, those that were sent behind it are rejected too, since they would run before its retry.
 
-The same way means from the same sender, with the same count of ``attempts``. A line gives all invocations on one route
-the same count, and each node that forwards adds one. So an invocation that stale caches send round a loop meets a new
-trail in each lap, and leaves the loop as soon as the caches allow. After a rejection the line raises the count, so its
-retries are not rejected by rule 5. A trail may be shared by callers that use the same gateway, which does no harm.
+Invocations have come the same way if they have the same sender and the same count of ``attempts``. A line gives all
+invocations on one route the same count, and each node that forwards them adds one. Callers that use the same gateway
+may share a trail, which does no harm. The count has two purposes:
+
+- Stale caches may send an invocation round a loop of nodes. Its count is higher in each lap, so it meets a new trail,
+  and leaves the loop as soon as the caches allow.
+- After a rejection, the line raises the count. Its retries thus meet a new trail, and rule 5 does not reject them.
 
 Each hop thus keeps the order of the hop before it, for any number of moves. Lines and trails exist only while they have
-invocations, and briefly after a rejection. They are separate for each actor, so a slow lookup or peer delays no other.
+invocations, and briefly after a rejection. They are separate for each actor, so a slow lookup or peer delays no other
+actor.
+
+An example
+----------
+
+In the move above, C still has 1 and 2 unanswered when the program makes invocation 3. By rule 1, C sends 3 to A,
+although the directory names B. By rule 4, A forwards 3 behind 1 and 2. Once all three are answered, the line is gone,
+and invocation 4 goes directly to B.
 
 Calls without a line
 --------------------
@@ -61,23 +76,27 @@ outcome than a result. They then have the state that they would have had from th
 Leaving a detour
 ----------------
 
-A caller that always has an invocation in flight would follow rule 1 for ever. So ``_DETOUR`` seconds after a response
-has shown that the actor is elsewhere, the line holds new invocations until the sent ones are answered. That also
-empties the trails behind it, and costs about one round trip, because the held invocations would have been queued behind
-those anyway. If the responses stop, the line sends along the old route after all, and tries again later.
+A caller that always has an invocation in flight would follow rule 1 for ever, and keep using the old host. So the line
+pauses ``_DETOUR`` seconds after a response has shown that the actor is elsewhere: it holds new invocations until the
+sent ones are answered. The pause also empties the trails on the old route. It costs only about one round trip, because
+the held invocations would have been queued behind the sent ones anyway. If the responses stop during the pause, the
+line sends along the old route after all, and pauses again later.
 
 When a host fails
 -----------------
 
 The rule is for planned moves. A frozen or partitioned host never answers, and its invocations stay open for seconds
-after the actor has a new host. So evidence of a failure makes them *overdue*: later ones neither follow nor await them.
+after the actor has a new host. So on evidence of a failure, those invocations become *overdue*: later ones neither
+follow them nor wait for them. The evidence depends on the caller:
 
-- A node sees a peer stop that was not draining, as when its lease ends. It releases its lines and drops its trails to
-  that peer. If it has to reject an invocation that was queued for the peer, ``UNDRAINED`` releases the sender's line.
+- A node sees a peer stop without draining, as when the peer's lease ends. The node marks its invocations to that peer
+  as overdue, and drops its trails to it. It may also have to reject an invocation that was queued for the peer. That
+  rejection ends in the text ``UNDRAINED``, on which the sender marks its own invocations as overdue.
 - A client sees a timeout on the link to a gateway, and then no response on that link for a moment.
 
-A killed host refuses connections until its lease ends, and meanwhile the oldest invocation's backoff grows longest. So
-an invocation that is ready to be sent ends the backoffs before it within ``_BACKOFF_HOLD`` seconds.
+A killed host refuses connections until its lease ends. Meanwhile the oldest invocation fails most often, so its backoff
+grows longest, and would hold up the whole line. So when a later invocation is ready to be sent, the backoffs of the
+earlier ones end within ``_BACKOFF_HOLD`` seconds.
 
 What is not ordered
 -------------------
@@ -88,9 +107,9 @@ What is not ordered
 - An invocation that the actor's node rejects for overload leaves its line. Later ones may have been accepted already,
   and its backoff must not hold up methods that do have capacity.
 - A turn that has run and is repeated, after a transaction conflict or a stale save, follows those that ran meanwhile.
-- The wait of rule 3 is limited, since an unanswered invocation may be a long poll of a method that the caller does not
-  know to be re-entrant, or may be on a node whose failure the caller cannot see. The limit only has to cover the way to
-  the new host's mailbox, not the time in it.
+- Invocations that outlast the wait of rule 3, which is limited. An unanswered invocation may be a long poll of a method
+  that the caller does not know to be re-entrant. It may also be on a node whose failure the caller cannot see. The
+  limit only has to cover the time to reach the new host's mailbox, and not the time in that mailbox.
 """
 
 from __future__ import annotations
