@@ -1,15 +1,38 @@
 """The one rule by which the cluster layer's connections notice a peer that vanished without closing them.
 
-The rule follows ``keep_alive_interval``, ``keep_alive_timeout`` and ``tcp_keepalive`` of a ``TransportConfig``. A
-connection is closed, so that its next use resolves the name and connects again, if
+The problem
+-----------
 
-- the peer's host acknowledges none of the data that is under way for the timeout (TCP_USER_TIMEOUT, on Linux), or
-- nothing arrives for the interval, and then nothing for the timeout after a PING, or
-- the peer's host does not acknowledge TCP's keepalive probes.
+A host that loses power closes none of its connections. A connection to it still seems open, so calls keep using it and
+time out, even after the peer has returned at another address.
 
-A transfer that advances is never silent. A server counts early PINGs until it next sends data, and ends the connection
-at the third (gRFC A8). So the first PING after data follows the configured interval, however short, and further ones
-keep the distance that the peer requires by default.
+The idea
+--------
+
+Every connection of the cluster layer is closed when its peer goes silent. The next use then resolves the name and
+connects again. The times are ``keep_alive_interval``, ``keep_alive_timeout`` and ``tcp_keepalive`` of a
+``TransportConfig``. A peer is silent in each of these cases:
+
+- Data is in flight, and the peer's host acknowledges none of it for the timeout (TCP_USER_TIMEOUT, on Linux).
+- Nothing arrives for the interval, so a PING is sent, and then nothing arrives for the timeout.
+- The peer's host does not acknowledge TCP's keepalive probes.
+
+A transfer that advances is never silent.
+
+PINGs must not be too frequent. A server counts the PINGs that come too early, and ends the connection at the third
+(gRFC A8). It resets that count whenever it sends data. So the first PING after data follows the configured interval,
+however short that is. Further PINGs keep the distance that the peer requires by default, plus a margin.
+
+An example
+----------
+
+The interval is set to 5 s and the timeout to 10 s. The peer is a node, which requires 20 s between PINGs::
+
+    t = 0     The last data arrives.
+    t = 5     The first PING is sent, and is acknowledged.
+    t = 34    The peer's host loses power.
+    t = 35    The second PING is sent, 1.5 * 20 s after the first.
+    t = 45    Nothing has arrived, so the connection is closed.
 
 docs/reference/nodes.md lists the connections, and tests/cluster/node/test_silence.py keeps that list complete.
 """

@@ -1,12 +1,32 @@
 """Runs a program's overrides of ``__connect__``, ``_create_connection`` and ``_protocol_factory``.
 
-A channel without overrides leaves connecting to the native channel. With one, the program's ``__connect__`` runs in two
-places. Before each call it runs as an interceptor, as in grpclib: in the caller's context, and the caller gets its
-exception. The native channel then takes the connection that this has made.
+The problem
+-----------
 
-But a call that has passed the override for one connection can be sent on a later one, as in a retry after GOAWAY. So
-the native channel's connector, its only way to get a connection, runs ``__connect__`` itself while such calls are open,
-or if no connection is waiting. No request is ever sent on a connection that the override has not accepted.
+Programs subclass grpclib's channel and override these methods, for example to check the server's certificate. grpclib
+runs ``__connect__`` before each call, and sends the call on the connection that it returns. Our native channel connects
+in a task of its own, and may send a call again on a later connection. That must not bypass the program's check.
+
+The idea
+--------
+
+A channel without overrides leaves connecting to the native channel. With an override, the program's ``__connect__``
+runs in two places, so that no request is ever sent on a connection that the override has not accepted:
+
+- Before each call, in an interceptor. As in grpclib, it runs in the caller's context, and the caller gets its
+  exception. The connection that it makes waits for the native channel to take it.
+- In the native channel's connector, which is that channel's only source of connections. The connector normally just
+  takes the waiting connection. It runs ``__connect__`` itself if no connection is waiting, or if an open call has
+  passed the override for a different connection.
+
+An example
+----------
+
+1. A call starts. The interceptor runs ``__connect__``, which makes connection 1 and checks its certificate.
+2. The connector takes connection 1, and the call is sent on it.
+3. The server sends GOAWAY without having processed the call, so the native channel retries the call. A retry does not
+   pass the interceptor again.
+4. No connection is waiting, so the connector runs ``__connect__``, which makes and checks connection 2.
 """
 # ruff: noqa: SLF001 - the hooks are private names of grpclib's channel
 

@@ -1,18 +1,44 @@
 """The limit of ``ConcurrencyLimit()``, for a queue that the server cannot measure. Sans-IO: times are arguments.
 
-A handler that waits for a connection pool looks like one that waits for a slow backend. So this limit infers the queue
-from latency, and then tests its inference.
+The problem
+-----------
 
-1. A queue makes calls slow before it makes them late, and it makes all of them slow. So the limit starts when no call
-   is fast any more, some are slow, several have missed their deadlines, and concurrency has grown meanwhile. An outage,
-   a long poll or a long tail does not look like that. Nor does a backend that suddenly slows: its first slow calls
-   have had few others ahead of them. Their latency becomes the new baseline.
-2. It starts at the concurrency at which calls last took half as long, and steers like any :class:`RunningLimit`. The
-   latency above that of the fastest call counts as time in the queue.
-3. Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a quarter and
-   latency has not, the backend itself has become slow. The limit ends, and that latency is the new baseline.
-4. If calls then only time out, a recovered backend would stay hidden behind its queue. So a method that a limit has
-   helped before is tried again after a while.
+A handler that waits for a database's connection pool is in a queue, and admitting fewer calls would shorten its wait. A
+handler that waits for a slow backend is in no queue, and a limit would only reject calls that could succeed. The server
+sees the same thing in both cases: a handler that awaits for a long time.
+
+The idea
+--------
+
+Infer the queue from latency, and then test the inference. The *baseline* is the latency of the fastest call, and any
+latency above it counts as time in the queue.
+
+1. **Infer.** A queue makes calls slow before it makes them late, and it makes all of them slow. So the limit starts
+   when no call is fast any more, some are slow, several have missed their deadlines, and concurrency has grown
+   meanwhile. An outage, a long poll or a long tail does not look like that.
+2. **Rule out a jump.** If a backend suddenly slows, its first slow calls have had few others ahead of them, so no queue
+   explains their latency. That latency becomes the new baseline, and no limit starts.
+3. **Limit.** The first limit is the concurrency at which calls last took about half as long. From there it is steered
+   like any :class:`RunningLimit`.
+4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a
+   quarter and latency has not halved, the backend itself has become slow. The limit ends, and that latency is the new
+   baseline.
+5. **Try again.** Calls may do nothing but time out after a limit has ended. If the backend then recovered, its queue
+   would hide that. So if a limit has helped a method before, the method gets a limit again after a while.
+
+An example
+----------
+
+A pool has 10 connections, and a query takes 0.1 s, so the pool serves 100 calls per second. Calls arrive at 200 per
+second, with a timeout of 1 s::
+
+    t = 0.1    The first call ends. The baseline is 0.1 s.
+    t = 1      Calls take 0.55 s, halfway from the baseline to the timeout. From here on they count as slow.
+    t = 1.9    Four calls have timed out, and the fourth had started as one of 100. Calls that took about
+               half as long had started as one of 51, so the limit starts at 51.
+    later      The limit moves between about 20 and 65. Half of the calls are rejected, and the rest are in time.
+
+``docs/internals/overload.md`` has the scenario behind each number.
 """
 
 from __future__ import annotations

@@ -1,21 +1,36 @@
 """The two rules that shed calls. Sans-IO: times are arguments, and come from the clock that holds the deadlines.
 
-A standing FIFO queue serves every call just too late, so an overloaded server has to refuse some. But a long queue
-is no proof of overload: a batch of 500 calls that fits its deadline builds one too. Nor is a timeout, which a slow
-database causes as well. The only evidence that these rules accept is both together, and repeatedly: calls that have
-missed their deadlines after spending nearly all of their time in a queue.
+The problem
+-----------
 
-:class:`WaitLimit` is for a queue that we own, in which a call waits before it starts. It sheds the calls that have
-waited too long. :class:`RunningLimit` is for a queue that a call meets after its start, when it can no longer be
-shed. It refuses new calls while too many are running.
+If calls keep arriving faster than they are served, a FIFO queue grows until it serves every call just too late. So an
+overloaded server has to reject some calls. But overload is hard to recognise. A long queue does not prove it: a batch
+of 500 calls that fits its deadline builds one too. A timeout does not prove it either: a slow database causes timeouts
+too.
 
-An example, with a timeout of 1 s at twice the capacity::
+The idea
+--------
+
+Require both signs together, and repeatedly. The only evidence of overload is a series of calls that have missed their
+deadlines after spending nearly all of their time in a queue. The rule that then applies depends on the queue:
+
+- :class:`WaitLimit` is for a queue that we own, in which a call waits before it starts. It sheds the calls that have
+  waited too long.
+- :class:`RunningLimit` is for a queue that a call meets after its start, such as another actor's mailbox. A call that
+  has started can no longer be shed, so this rule rejects new calls while too many are running.
+
+An example
+----------
+
+Calls with a timeout of 1 s arrive at twice the server's capacity, and a :class:`WaitLimit` guards their queue::
 
     t = 0       The queue grows, and every call is served.
-    t = 2       Calls wait 1 s, and begin to expire in the queue.
-    t = 2.25    They still do. From now on a call is shed once it has waited 0.5 s.
-    t = 4.25    The limit has relaxed to 0.6 s, and four calls in a row nearly miss. It is halved.
+    t = 2       Calls wait 1 s, and start to expire in the queue.
+    t = 2.25    Calls still expire. From now on a call is shed once it has waited 0.5 s.
+    t = 4.25    The limit has relaxed to 0.6 s. Once four calls in a row nearly miss, it is halved.
     later       The load falls, the queue empties, and the limit is gone.
+
+``docs/internals/overload.md`` has the scenario behind each number.
 """
 
 from __future__ import annotations

@@ -1,32 +1,47 @@
 """Spaces the starts of a method that computes after an await. Sans-IO: times are arguments.
 
+The problem
+-----------
+
 The allowance of the start queue covers a call up to its first await, which is not enough for this handler::
 
     async def render(self, request):
         rows = await database.fetch(request.query)  # 50 ms
         return build_report(rows)  # 20 ms
 
-Its start is cheap, and the loop is idle during the await. So a batch of 100 calls would start together, resume
-together, and hold the loop for 2 s. Health checks would fail, and so would timeouts inside the handlers. Under
-overload each such pass would collect a larger batch for the next.
+The handler's start is cheap, and the loop is idle during the await. So a batch of 100 calls would start together,
+resume together, and hold the loop for 2 s. Health checks would fail, and timeouts inside the handlers would fire. Under
+overload, each such pass would collect a larger batch for the next.
 
-So a starting call *books* the time for which the method's recent calls have computed, and the next one waits while
-more than 30 ms are booked::
+The idea
+--------
+
+A starting call *books* time on the event loop: as much as the method's recent calls have computed after an await. The
+next call of that method waits while more than 30 ms are booked. Calls that start apart also resume apart.
+
+An example
+----------
+
+The 100 calls of ``render`` arrive together, and earlier calls have shown that each computes for 20 ms::
 
     t = 0       Two calls start, and book the loop until 0.04.
     t = 0.01    The third starts, and so does another every 20 ms.
     t = 0.05    The first ones resume. From here on the loop is busy, in short passes.
     t = 2.05    The last call ends, as it would have without spacing.
 
-This is the one place where a call waits although the loop may be idle, and where past calls stand in for future ones.
-It costs little if they are alike, because the call would have waited for their computation anyway. For the other case
-there are four bounds:
+The cost
+--------
 
-- Only calls of the same method wait, and none is refused for it.
-- Only the first computing step counts, so a long computation that yields books one slice.
-- A call that ends without computing returns its booking, and lowers the cost. One outlier does not raise it.
-- Spacing lasts 0.25 s, and after that only while the method keeps the loop about half busy. So long polls all start
-  soon, and so do the calls of a silent supplier.
+Spacing is the only rule under which a call waits although the loop may be idle, and the only one that predicts a call's
+cost from earlier calls. If the prediction is right, the wait costs little: the call would have waited for the other
+calls' computation anyway. If the prediction is wrong, four bounds limit the harm:
+
+- Only calls of the same method wait, and spacing rejects none of them.
+- Only a call's first computing step counts. So a long computation that yields regularly books just one of its slices.
+- A call that ends without computing returns its booking, and lowers the predicted cost. A single expensive call does
+  not raise the predicted cost.
+- Spacing lasts 0.25 s. After that it continues only while the method keeps the loop about half busy. So long polls all
+  start soon, and so do calls that wait for a backend which has stopped responding.
 """
 
 from __future__ import annotations

@@ -1,21 +1,45 @@
 """Decides when work may run on a busy event loop, and in which order. Sans-IO: durations are arguments.
 
-An event loop runs everything that is ready in one pass, while a ping, a Raft heartbeat or a save needs several passes.
-If 100 handlers of 20 ms start in one pass, the node is silent for 2 s. So user code spends an *allowance* of time,
-which each pass of the loop renews. Work that finds it used up takes a ticket, and a later *round* lets it run.
+The problem
+-----------
 
-Only passes renew the allowance, never a timer. Work therefore does not wait for it while the loop is idle, and a
-frozen clock stops nothing.
+An event loop runs everything that is ready in one pass. A ping, a Raft heartbeat or a save needs several passes. So if
+100 handlers of 20 ms start in one pass, the node is silent for 2 s.
 
-The allowance covers a call up to its first await. A method that computes after that can be *booked*: see
-:mod:`.spacing`. Rounds then pass over its tickets.
+The idea
+--------
 
-Any order but the loop's own delays some call. Two shares bound that delay:
+Starting calls spend an *allowance* of time, which each pass of the loop renews. A call that finds the allowance used up
+takes a :class:`Ticket` and waits. When there is allowance again, the queue releases a batch of tickets: a *round*.
+
+Only passes renew the allowance, never a timer. So no call waits for the allowance while the loop is idle, and a frozen
+clock stops nothing.
+
+The allowance covers a call up to its first await. :mod:`.spacing` handles methods that compute after an await: such a
+method can be *booked*, and rounds skip its tickets for that time.
+
+An example
+----------
+
+The 100 calls of 20 ms arrive together at an idle loop, whose allowance is 10 ms.
+
+1. The first call starts, and leaves an allowance of -10 ms. The other 99 take tickets.
+2. Each pass earns 2 ms. After six passes the allowance is 2 ms, and a round starts the second call.
+3. That call leaves -18 ms, so the third call starts ten passes later, and so on.
+
+The passes between two calls are nearly empty, and take microseconds. So the batch still takes about 2 s, but a ping
+that arrives meanwhile is answered between two calls.
+
+The cost
+--------
+
+Any order other than the loop's own delays some call. Two shares bound that delay:
 
 - Queued work gets two thirds of the loop when other tasks are busy too.
-- Of that time, two thirds go to the oldest work. In the rest, connections take turns.
+- Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.
 
-So queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue.
+So queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue. ``docs/internals/overload.md``
+has the scenario behind each number.
 """
 
 from __future__ import annotations

@@ -1,7 +1,35 @@
 """Times the steps of one call, charges them to the pacer, and reports how long the call has waited.
 
-A *step* is the code between two awaits. The start queue delays only the first. Later ones run when the event loop
-says so: holding them back would change which of a handler's own timeouts fire, and keep its locks for longer.
+The problem
+-----------
+
+Overload control needs to know how long each call occupies the event loop, and how long it waits for the loop. The loop
+reports neither. A call's total duration does not show them, because it includes the waits for I/O.
+
+The idea
+--------
+
+:class:`Work` puts itself between the task and the handler's coroutine, and reads the stopwatch before and after each
+*step*, which is the code between two awaits. It uses the times in three ways:
+
+- The first step is charged to the allowance of :mod:`.start_queue`.
+- The first step that computes after an await gives :mod:`.spacing` the cost of the method.
+- Each step that computes after an await adds the time that it has waited for the loop to the call's ``lag``. If calls
+  miss their deadlines because of their lag, a :class:`RunningLimit` starts.
+
+The start queue delays only the first step. Later steps run when the event loop schedules them. Delaying those would
+change which of a handler's own timeouts fire, and would make the handler hold its locks for longer.
+
+An example
+----------
+
+A handler parses its request for 1 ms, awaits a database, and then builds a report for 20 ms.
+
+1. The first step takes 1 ms from the allowance.
+2. The second step takes nothing from the allowance. It is longer than 0.5 ms, so it counts as computing, and its 20 ms
+   become a sample of the method's cost.
+3. Suppose that the loop was busy, and that the task can have been ready for 60 ms before the second step. The call's
+   ``lag`` is then 60 ms, which :meth:`Work.finish` reports as time in a queue.
 """
 
 from __future__ import annotations

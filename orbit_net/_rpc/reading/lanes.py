@@ -1,11 +1,15 @@
 """The order in which the expensive messages of one event loop are decoded.
 
-Decoding many at once would finish none sooner, and hold the memory of all. So a *lane* decodes one message at a time.
-Its waiting messages take turns by peer address, and by connection within one address. There is a lane for each class of
-sizes, so that 200 kB of rows do not wait for another client's 4 MB.
+Decoding many messages concurrently would finish none of them sooner, and would need the memory of all. So a *lane*
+decodes one message at a time. There is a lane for each class of sizes, so that 200 kB of rows do not wait for another
+client's 4 MB.
 
-A program may receive with a timeout, again and again. Its message would start at the back each time, and never reach
-the front. So such messages have a queue of their own, by age, which gets every other turn.
+Within a lane, peer addresses take turns, and so do the connections of one address. For example, the messages A1, A2 and
+A3 of one host are waiting, and then B1 arrives from another host. They are decoded in the order A1, B1, A2, A3.
+
+A program may receive with a short timeout, again and again. Each timeout cancels the wait, so its message would rejoin
+the queue at the back and never reach the front. Messages whose wait was cancelled therefore have a separate queue,
+ordered by age, which gets every other turn.
 """
 
 from __future__ import annotations

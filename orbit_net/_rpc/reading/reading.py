@@ -1,24 +1,38 @@
 """Turns one large received message into an object, without holding the event loop.
 
-The problem: 4 MB of rows take a second to decode, and 4 kB of gzip can expand to input that takes six. Size alone does
-not tell the cost, since 4 MB in one ``bytes`` field take a millisecond.
+The problem
+-----------
 
-So a :class:`Reading` first tries to decode the message in one step, with an allowance of work. If that runs out, the
-message waits for its turn (:mod:`.lanes`), and is decoded again, one slice per pass of the loop (:mod:`.slices`). A
-compressed message waits for its turn first, so that waiting messages stay compressed. For example:
+Decoding 4 MB of rows takes a second, and 4 kB of gzip can expand to input that takes six seconds. No other call would
+run for that long. A message's size does not show its cost, since 4 MB in one ``bytes`` field take a millisecond.
+
+The idea
+--------
+
+A :class:`Reading` first makes an *attempt*: it decodes the message in one step, but stops after a limited amount of
+work. If the attempt stops, the message waits for its turn (:mod:`.lanes`). It is then decoded again from the start, one
+slice per pass of the loop (:mod:`.slices`). A compressed message waits for its turn before the attempt, so that waiting
+messages stay compressed.
+
+Examples
+--------
 
 ======================  ==========================================================================================
-message                 steps
+Message                 What happens
 ======================  ==========================================================================================
 1,000 rows              the attempt succeeds: no thread, and no await
 4 MB of bytes           the same
-4 MB of rows            the attempt stops after 0.5 ms; a turn; about 200 slices
-4 MB of rows, gzip      a turn; 8 slices of decompression; then as above, in the same turn
+4 MB of rows            the attempt stops after 0.5 ms; the message waits for its turn; about 200 slices follow
+4 MB of rows, gzip      it waits for its turn; 8 slices decompress it; the attempt and the slices use the same turn
 a class with a hook     the attempt continues to the end, because the program's code must run once, and on the loop
 ======================  ==========================================================================================
 
+Cancellation
+------------
+
 A reading keeps its progress when its task is cancelled. Otherwise a program that polls with a short timeout would never
-get a large message. If the program does not return, the next message of the lane finishes that work first.
+get a large message. If the program does not receive again, the next message in the lane finishes the interrupted
+decoding before it starts its own.
 """
 
 from __future__ import annotations

@@ -1,17 +1,18 @@
 """Runs a decoder for a limited amount of work: once on the event loop's thread, or in slices in a thread of its own.
 
-The decoders are plain recursive functions, which cannot yield. A thread gives one a stack that can be suspended. It
-does not run beside the event loop, though. The loop's thread blocks while the decoder does one slice, and the decoder
-blocks while the loop runs::
+The decoders are plain recursive functions, which cannot yield. A thread gives a decoder a stack that can be suspended.
+The thread does not run in parallel with the event loop, though. The loop's thread blocks while the decoder does one
+slice, and the decoder blocks while the loop runs::
 
     loop     advance() ......... other tasks   advance() ......... other tasks
     thread             slice 1                           slice 2
 
-A thread that ran freely would make the loop wait 5 ms for the GIL after each system call. It would also hide its work
-from overload control, which times the steps of a call, and from a virtual clock, which would take the loop for idle.
+A thread that ran freely would make the loop wait 5 ms for the GIL after each system call. Overload control would not
+see the thread's work, because it only times the steps of a call. And a virtual clock would skip ahead, because the loop
+would seem idle.
 
-Some code reports no work for a long time, such as another library's parser. The loop then stops waiting, and the two
-share the GIL as threads usually do.
+A slice can end only when the decoder reports its work. Some code, such as another library's parser, reports nothing for
+a long time. The loop then stops waiting after 20 ms, and the two threads share the GIL as threads usually do.
 """
 
 from __future__ import annotations

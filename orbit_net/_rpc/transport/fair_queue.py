@@ -1,30 +1,63 @@
-"""Bounds the time that received input takes in one pass of the event loop, and shares it among connections::
+"""Bounds the time that received input takes in one pass of the event loop, and shares that time among connections.
+
+The problem
+-----------
+
+Input is processed in *pieces* of a few milliseconds: the frames of one read, one message, or a part of a TLS handshake.
+An event loop runs everything that is ready in one pass, so 25,000 streams with one piece each would hold it for
+minutes.
+
+The idea
+--------
+
+The code that processes a piece checks with the queue first::
 
     if queue.is_full(size):
         await queue.wait(connection, size)
     process(piece)
 
-A *piece* is work of a few milliseconds: the frames of one read, one message, or a step of a TLS handshake. An event
-loop runs everything that is ready in one pass, so 25,000 streams with one piece each would hold it for minutes.
+The first piece opens a *window* of 10 ms, and schedules a callback that records the end of the current pass. What
+happens to a later piece depends on when it comes:
 
-The first piece opens a *window* of time, and those within it only read the stopwatch. A callback notes the end of that
-pass. A piece that comes after the window opens the next one if the pass has ended, and otherwise waits. So a loop with
-short passes pays one callback per window. An idle loop has none, and a frozen clock delays nothing.
+- Within the window, it runs. Its only cost is reading the stopwatch.
+- After the window and in a later pass, it opens a new window and runs.
+- After the window but still in the same pass, it waits, unless it is small (see ``_GRACE`` and ``_SPARE``).
 
-Waiting pieces run in *rounds*, one in a pass, each with a window of its own. A few passes without a round follow a long
-one, so that a call, which needs several passes, does not meet a round in each.
+So a loop with short passes pays one callback per window, an idle loop pays nothing, and a frozen clock delays nothing.
 
-If other tasks make the passes long, rounds grow, so that input keeps its share of the loop. They do not grow while
-many connections wait here and calls wait in the pacer. The "other" work is then mostly that of the calls which the
-rounds have read, so rounds and passes would lengthen each other until heartbeats come too late.
+Waiting pieces run in *rounds*. A pass has at most one round, and each round has a window of its own. After a long
+round, a few passes have none. A call needs several passes, and would otherwise be delayed by a round in each of them.
 
-The order is that of weighted fair queueing. A piece's *tag* is the number of bytes that each connection will have had
-processed when it is done, if all get equal shares. The lowest tag goes first. So a small piece overtakes large ones,
-and the backlog of a connection delays mostly that connection. The order uses bytes because the time of a piece is not
-known before it has run, and its end is in the caller's code.
+Rounds take the pieces in the order of weighted fair queueing. Each piece gets a *tag*: its size plus the bytes of its
+connection that come before it, counted from a common starting point. The lowest tag goes first. So a small piece
+overtakes large ones, and a connection's backlog delays mostly that connection. Tags count bytes and not time, because
+the time of a piece is not known before it has run, and the queue does not see when the piece ends.
 
-The pacer is separate: it orders the starts of calls mostly by age, and takes their waits as evidence for shedding.
-Nothing is shed here. Each waiting piece is a task, so the limits on connections and streams bound the queue.
+An example
+----------
+
+The window has ended, and the queue is empty. Connection A has three messages of 30,000 bytes, and then connection B has
+one of 5,000 bytes. Each piece counts 128 bytes more, for its fixed cost.
+
+1. A's pieces get the tags 30,128, 60,256 and 90,384. B's piece gets 5,128.
+2. The next round starts with B's piece, although that piece came last.
+3. If each of A's pieces takes 6 ms, two of them start within the round's window of 10 ms. The third keeps its position.
+4. The round has used up its window, so three passes without a round follow. Then the third piece runs.
+
+The length of a round
+---------------------
+
+If other tasks make the passes long, rounds get longer too, so that input keeps its share of the loop. There is one
+exception: rounds do not grow while many connections wait here and calls also wait in the pacer. The other tasks are
+then mostly the calls that earlier rounds have read. Rounds and passes would lengthen each other, until heartbeats came
+too late.
+
+The pacer
+---------
+
+The pacer is a separate queue. It orders the starts of calls mostly by age, and takes their waits as evidence for
+shedding. The fair queue sheds nothing. Each waiting piece is a task, so the limits on connections and streams bound
+this queue. ``docs/internals/overload.md`` shows how the two queues work together.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
 """Detects peers that keep crashing, from the directory's events. No I/O, and no clock.
 
-A node that stops on purpose is DRAINING before its registration ends, in the directory or by its own word. Any other
-end of a registration is a crash.
+A node that stops on purpose is DRAINING before its registration ends. It announces that in the directory, or in a last
+query to its peers. Any other end of a registration is a crash.
+
+A peer that has crashed twice is on *probation* after its restart: it gets no actors while another node can take them.
+For example, a peer crashes, runs for 45 s, and crashes again. It must then stay up for twice that time, which is 90 s.
 """
 
 from __future__ import annotations

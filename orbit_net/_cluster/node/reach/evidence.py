@@ -1,10 +1,12 @@
 """Decides which failed connections are evidence that a peer is unreachable. No I/O, and no clock.
 
-A timeout alone proves nothing: this node may have been paused, or the peer may be busy. So there are two kinds of
-failure. A TCP connection is accepted by the peer's kernel, however slow its process is, and its failure counts by
-itself. A handshake needs the process, and its failure counts only if the peer itself reports that it was running
-normally at the time. That is the case behind a proxy that accepts connections and cannot forward them. Wrong
-credentials are no sign of slowness, and count by themselves too.
+A timeout alone proves nothing: this node may have been paused, or the peer may be busy. So a failure counts only if
+this node was running normally. It also matters at which stage the connection has failed:
+
+- A failed TCP connection counts. The peer's kernel accepts connections however slow the peer's process is.
+- A failed handshake may only mean that the peer's process is slow. It counts only if the peer itself reports that it
+  was running normally at the time. That happens behind a proxy that accepts connections and cannot forward them.
+- Wrong credentials count, because slowness cannot cause them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Gives the work of an unreachable node to its peers.
 
-Only an actor's owner ever releases it, and only after its deactivation, so there is one activation at a time whatever
-the peers believe. The node removes actor types from its registration, which nodes of every release understand.
+Only an actor's owner releases the actor, and only after deactivating it. So an actor has one activation at a time, even
+if the peers' reports are wrong. To get no new actors, the node removes their types from its registration. Nodes of
+every release understand such a registration.
 """
 
 from __future__ import annotations

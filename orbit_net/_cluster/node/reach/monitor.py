@@ -1,8 +1,8 @@
 """Runs a node's reachability checks, and acts on their results.
 
-Every node queries each peer periodically. The query tests the path to the peer, and the response reports on the path
-back. So an unreachable node learns of its state over connections that it has opened itself. The directory could not
-carry those reports: with the Raft leader's port blocked, no other node can write to it.
+Every node queries each peer periodically. When A queries B, the query tests whether A can reach B, and the response
+reports whether B can reach A. So an unreachable node learns of the fault over connections that it has opened itself.
+The directory could not carry those reports: if the Raft leader's port is blocked, no other node can write to it.
 """
 
 from __future__ import annotations

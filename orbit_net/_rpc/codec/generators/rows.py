@@ -1,16 +1,38 @@
 """Generates the *row loop*: a decoder for a list of messages that makes no call per row or nested message.
 
-The general decoder accepts anything, so for each message it pays for a call, a check of each length, a loop over the
-remaining tags, and the budget. The row loop accepts only what encoders usually write: known fields, in the order of
-their numbers, each singular one at most once. It stops before any other row (a *miss*), and the general decoder
-continues there. Three rules keep the two indistinguishable:
+The problem
+-----------
 
-* The loop raises no error of its own. An invalid row is a miss.
+Most large messages are lists of small messages, the *rows*. The general decoder accepts any valid encoding. So for each
+row it pays for a function call, a check of each length, a loop over the remaining tags, and a charge to the memory
+budget.
+
+The idea
+--------
+
+The row loop accepts only what encoders usually write: known fields, in the order of their numbers, and each singular
+field at most once. Any other row is a *miss*. The loop stops before a miss, and the general decoder continues there.
+Three rules ensure that a program cannot tell which of the two has decoded a row:
+
+* The loop raises no error of its own. An invalid row is a miss, so the general decoder raises the error.
 * A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
-* The loop takes the same :class:`~orbit_net._rpc.codec.runtime.Blocks` as the general decoder, and reports them to the
-  meter, but for many rows together. If they do not fit, it drops those rows, and the general decoder meets the limit.
+* The loop charges the same memory (:class:`~orbit_net._rpc.codec.runtime.Blocks`) as the general decoder, and reports
+  it to the meter, but for many rows together. If those rows exceed the budget, the loop discards them. The general
+  decoder then reads them again, and reaches the limit itself.
 
-:mod:`.row_fields` writes the code for the fields of a row.
+An example
+----------
+
+A list has 1,000 rows, and row 501 has a field that the class does not know.
+
+1. The loop decodes rows 1 to 500, and returns the position of row 501.
+2. The general decoder reads row 501, and keeps its unknown field.
+3. The loop is called again, and decodes the remaining rows.
+
+If every row had that field, each call of the loop would be wasted. So after a call that decodes fewer than 4 rows, the
+general decoder reads about 32 rows before it calls the loop again.
+
+:mod:`.row_fields` writes the code for the fields of a row. ``docs/internals/decisions.md`` says which lists get a loop.
 """
 
 from __future__ import annotations

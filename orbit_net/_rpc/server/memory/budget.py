@@ -1,8 +1,17 @@
 """Keeps the requests of a server within its memory.
 
-Each call has limits, but their sum has none that a process survives: 100 open calls with 4 kB of gzip each hold 1.6 GB,
-and one address may open 256 connections. The budget bounds the sum of what is buffered, being decoded, and held by
-handlers. It has three states:
+The problem
+-----------
+
+Each call has limits, but a process cannot survive all calls reaching them together. A request of 4 kB of gzip can
+expand so much that 100 open calls hold 1.6 GB, and one address may open 256 connections.
+
+The idea
+--------
+
+One *budget* bounds the sum of the requests that are buffered, being decoded, or held by handlers. By default it is a
+quarter of the process's memory limit. A *survey* visits all open calls and adds up what they hold. The server is in one
+of three states:
 
 ========  ==========================================================  ==============================================
 state     evidence                                                    effect
@@ -14,23 +23,53 @@ danger    nine tenths of the process's memory are in use, and         calls end,
           requests may account for more than the budget               most first
 ========  ==========================================================  ==============================================
 
-**Waiting.** A large message waits in two places: before it gets flow-control credit beyond its window, and before it is
-decompressed and decoded. Small messages pass both, also on the same connection. Three rules admit a waiting message, in
-the order of what its connection holds, least first:
+An example
+----------
 
-1. It fits, because memory was freed.
-2. Its connection holds little, and the *reserve* is not used up. So one greedy client does not delay the others.
-3. Nothing else moves. If half-received messages fill the budget, only finishing one frees any. So one is admitted at a
-   time, unless handlers hold the memory: those free it by themselves. Idle streams may never do so, so the default
-   budget keeps admitting one at a time until the process is nearly full.
+A process may use 4 GiB, so its default budget is 1 GiB. One client keeps sending large requests, which the handlers
+keep.
 
-**Danger.** Waiting alone is not enough. Credit that was granted cannot be withdrawn, and 25,600 streams start with
-256 KiB each. Small messages never wait, but expand. One message may be larger than everything that is left. In all
-these cases the choice is between some calls and the process. A survey lists the calls to end, and they end in batches
-for as long as the danger lasts. A survey for each batch would occupy the loop while a client replaces the ended calls.
+1. The requests reach 1 GiB, but the process uses less than 2 GiB. Nothing happens.
+2. The process passes 2 GiB, and a survey finds more than 1 GiB of requests. The server is *crowded*: that client's
+   large messages wait, and are admitted one at a time (rule 3 below).
+3. Another client sends a large message. Its connection holds little, so the next survey admits it (rule 2).
+4. From 3.2 GiB, the first client's messages wait until handlers free memory.
+5. If the process still reaches 3.6 GiB, it is in *danger*. Calls of the first client end with RESOURCE_EXHAUSTED.
 
-**Cost.** Nothing is counted per small message. Readers and decoders report bytes in batches, and
-every few megabytes the budget looks at the process. Only if that is filling up does a survey visit the calls.
+Waiting
+-------
+
+A large message can wait at two points: before it gets flow-control credit beyond its window, and before it is
+decompressed and decoded. Small messages never wait, even on the same connection. The messages of the connection that
+holds least are considered first. Any one of three rules admits a message:
+
+1. The message fits the budget, because memory was freed.
+2. Its connection holds little, and the *reserve*, an extra half of the budget, is not used up. So one greedy client
+   does not delay the others.
+3. No other admitted message is making progress. If half-received messages fill the budget, memory is freed only when
+   one of them is finished. So one message at a time is admitted.
+
+Rule 3 does not apply if handlers hold the memory, because handlers free it by themselves. The handler of an idle stream
+may never do so, however. So with the default budget, rule 3 applies in any case until the process is nearly full.
+
+Danger
+------
+
+Waiting alone is not enough, for three reasons:
+
+- Credit that was granted cannot be withdrawn, and 25,600 streams start with 256 KiB each.
+- Small messages never wait, but they expand when they are decoded.
+- A single message may be larger than all the memory that is left.
+
+In these cases the server must end some calls to save the process. One survey lists the calls to end, and they are ended
+in batches for as long as the danger lasts. A new survey for each batch would keep the loop busy, and a client could
+replace the ended calls meanwhile.
+
+The cost
+--------
+
+Nothing is counted per small message. Readers and decoders report bytes in batches, and every few megabytes the budget
+checks how much memory the process uses. A survey runs only if the process is filling up.
 """
 
 from __future__ import annotations
