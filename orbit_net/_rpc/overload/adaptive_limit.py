@@ -65,6 +65,8 @@ _SMOOTHING: Final = 1 / 32
 """The weight of one call in the mean latency. The mean has to outlast a run of cache hits."""
 _PROBE: Final = 0.25
 """The share of the concurrency at which latency must have halved. The margin covers a backlog that still drains."""
+_HELPED: Final = 0.5
+"""The share of the peak latency to which calls must fall at that concurrency. Behind a queue they fall to a quarter."""
 _RETRY: Final = 4.0
 """Timeouts without a fast call after which a limit is tried again. A try itself takes about as long."""
 
@@ -85,8 +87,9 @@ class AdaptiveLimit(RunningLimit):
         """For each power of two of the latency: the time and concurrency of the recent call with the highest."""
         self._has_slowed = False
         self._misses = 0
-        self._peak_concurrency, self._peak_latency = 0, 0.0
-        """Of the calls that have waited too long under the limit, since the last one that has not."""
+        self._peak_concurrency = 0
+        self._peak_latency = 0.0
+        """Both peaks cover the latest unbroken series of calls that have waited too long under the limit."""
         self._unhelped = 0
         self._has_helped = False
         self._failing_since = inf
@@ -137,22 +140,24 @@ class AdaptiveLimit(RunningLimit):
         if concurrency >= highest or now - noted_at > _RECENT * latency:
             self._by_latency[power] = now, concurrency
 
+    def _faster_than(self, latency: float) -> dict[int, tuple[float, int]]:
+        """Return the entries of ``_by_latency`` for the calls that took about half of ``latency``, or less."""
+        _, too_slow = frexp(latency / _GROWTH)
+        return {power: noted for power, noted in self._by_latency.items() if power < too_slow}
+
     def _concurrency_at_half(self, latency: float) -> float:
         """Return the concurrency at which calls last took about half as long, or less. Infinite if none has.
 
         The timeout is no measure for this. It shrinks while a client queues calls for a stream of its connection.
         """
-        _, power = frexp(latency / _GROWTH)
-        faster = [noted for one, noted in self._by_latency.items() if one < power]
-        _, concurrency = max(faster, default=(0.0, inf))
+        _, concurrency = max(self._faster_than(latency).values(), default=(0.0, inf))  # the latest note
         return concurrency
 
     def _has_jumped(self, latency: float, concurrency: int) -> bool:
         """Return whether a call was much slower than the calls ahead of it can explain, by Little's law."""
         if self._has_helped:  # there is a queue, and the next try of a limit needs the notes of faster times
             return False
-        _, power = frexp(latency / _GROWTH)
-        per_call = [ldexp(1, one) / fewer for one, (_, fewer) in self._by_latency.items() if one < power]
+        per_call = [ldexp(1, power) / fewer for power, (_, fewer) in self._faster_than(latency).items()]
         return latency / concurrency > _JUMP * max(per_call, default=inf)
 
     def _infer_queue(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
@@ -168,12 +173,18 @@ class AdaptiveLimit(RunningLimit):
             self._has_slowed = True
         elif self._has_slowed or (self._has_helped and now - self._failing_since > _RETRY * latency):
             self._misses += 1
-            if self._misses >= MISSES and concurrency >= _GROWTH * (fewer := self._concurrency_at_half(latency)):
-                self._wait.cut(now, call.timeout)
-                self._impose(now, fewer, latency)
-                self._clear_probe()
+            if self._misses >= MISSES:
+                self._limit_if_grown(now, call, latency, concurrency)
         elif not call.is_cancelled:
             self._baseline = latency  # a jump, which no queue causes; the next fast call undoes this
+
+    def _limit_if_grown(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
+        """Start the limit if concurrency has grown together with latency, as it does behind a queue."""
+        fewer = self._concurrency_at_half(latency)
+        if concurrency >= _GROWTH * fewer:
+            self._wait.cut(now, call.timeout)
+            self._impose(now, fewer, latency)
+            self._clear_probe()
 
     def _verify(self, now: float, call: Outcome, latency: float, concurrency: int) -> None:
         """End the limit if fewer calls have not been faster."""
@@ -188,7 +199,7 @@ class AdaptiveLimit(RunningLimit):
             self.limit = max(MIN_RUNNING, min(self.limit, _PROBE * self._peak_concurrency))
         # The real latency of a cancelled call is unknown, so it may have fallen. Only the lowest limit settles that.
         few = 0.0 if call.is_cancelled else _PROBE * self._peak_concurrency
-        if concurrency <= max(few, MIN_RUNNING) and latency > self._peak_latency / 2:
+        if concurrency <= max(few, MIN_RUNNING) and latency > _HELPED * self._peak_latency:
             self._unhelped += 1
         if self._unhelped >= MISSES:
             if not call.is_cancelled:
@@ -197,8 +208,10 @@ class AdaptiveLimit(RunningLimit):
             self._lift()
 
     def _clear_probe(self) -> None:
-        self._peak_concurrency, self._peak_latency = 0, 0.0
-        self._misses = self._unhelped = 0
+        self._peak_concurrency = 0
+        self._peak_latency = 0.0
+        self._misses = 0
+        self._unhelped = 0
 
     def _lift(self) -> None:
         super()._lift()

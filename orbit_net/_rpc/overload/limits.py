@@ -191,7 +191,10 @@ class RunningLimit:
         self._running: dict[object, tuple[float, object]] = {}
         """The start time and the connection of each counted call, the oldest first."""
         self._by_source: Counter[object] = Counter()
-        self._needed_at = self._refused_at = self._limited_at = self._unqueued_at = -inf
+        self._needed_at = -inf
+        self._refused_at = -inf
+        self._limited_at = -inf
+        self._unqueued_at = -inf
         self._completed = 0
         """The calls that have run to their end since the first miss."""
 
@@ -245,7 +248,8 @@ class RunningLimit:
     def _impose(self, now: float, limit: float, timeout: float) -> None:
         self.limit = max(MIN_RUNNING, limit)
         self._timeout = timeout
-        self._limited_at = self._needed_at = now
+        self._limited_at = now
+        self._needed_at = now
 
     def _steer(self, now: float, call: Outcome, arrived: float) -> None:
         if call.is_near_miss and call.waited >= QUEUED * call.timeout:

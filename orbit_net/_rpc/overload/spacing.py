@@ -58,6 +58,8 @@ _EXTENSION: Final = 2
 """Seconds for which spacing goes on for each second that its calls compute. A loop that is mostly idle needs none."""
 _SAMPLES: Final = 8
 """The calls from which the cost is taken. A method that has stopped computing is forgotten after so many."""
+_MAX_DRIFT: Final = 0.5
+"""The share of real time by which the loop's clock may differ and count as running. A frozen one differs by all."""
 
 
 class Spacing:
@@ -122,4 +124,4 @@ class Spacing:
         """Return whether the loop's clock has followed the stopwatch. A wait on a frozen one would never end."""
         created_at, real_created_at = self._created_at
         real_age = real_now - real_created_at
-        return abs(now - created_at - real_age) < real_age / 2
+        return abs(now - created_at - real_age) < _MAX_DRIFT * real_age

@@ -74,6 +74,10 @@ _SHARE_OF_OLDEST: Final = 2
 """Seconds that the oldest work gets for each second in which connections take turns."""
 _PER_WAKEUP: Final = 0.0002
 """Seconds of other tasks for which a round may try one more ticket. A vain try costs a tenth of that."""
+_PASSES_PER_ROUND: Final = 2
+"""Passes whose earnings may add up while work waits. On trio, a round may need two passes."""
+_ROUND_GROWTH: Final = 2
+"""The factor by which a round grows if the last one left allowance unused. Doubling finds the size in a few rounds."""
 
 
 class Lane(IntEnum):
@@ -126,7 +130,8 @@ class _LaneQueue:
         self._unserved: dict[object, None] = {}
         """The connections that began to wait with a small request, and have had no turn since."""
         self._owed_to_oldest = 0.0
-        self._is_taking_turns = self._prefers_unserved = False
+        self._is_taking_turns = False
+        self._prefers_unserved = False
 
     def add(self, ticket: Ticket) -> None:
         self.tickets[ticket] = None
@@ -180,7 +185,8 @@ class StartQueue:
         self.waiting: dict[Ticket, None] = {}
         self.spacings: BoundedDict[str, Spacing] = BoundedDict(MAX_KINDS)
         self.booked: set[str] = set()
-        self.allowance = self._granted = BUDGET
+        self.allowance = BUDGET
+        self._granted = BUDGET
         self._lanes = [_LaneQueue() for _ in Lane]
         self._limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._round = 0
@@ -281,8 +287,10 @@ class StartQueue:
         most = BUDGET
         if self.waiting:
             self._lanes[self._lane].charge(min(used, _MAX_ALLOWANCE))
-            most = max(BUDGET, min(2 * earned, _MAX_ALLOWANCE))  # on trio, a round may need two passes
-        self.allowance = self._granted = min(max(self.allowance, -_MAX_DEBT) + earned, most)
+            most = max(BUDGET, min(_PASSES_PER_ROUND * earned, _MAX_ALLOWANCE))
+        carried_over = max(self.allowance, -_MAX_DEBT)
+        self.allowance = min(carried_over + earned, most)
+        self._granted = self.allowance
 
     def next_round(self, now: float) -> list[Ticket]:
         """Return the tickets that should try to run, and the overdue ones among them."""
@@ -296,7 +304,8 @@ class StartQueue:
         return []
 
     def _choose(self, lane: Lane, now: float) -> list[Ticket]:
-        chosen, tries = [], self._tries[lane]
+        chosen = []
+        tries = self._tries[lane]
         room: dict[str, float] = {}
         for ticket in self._lanes[lane].in_order():
             if ticket.wakeup is None:  # its task has been woken, and has not run yet
@@ -324,6 +333,7 @@ class StartQueue:
         tries = self._started
         if not (self._is_spent and self._started):
             # Doubling alone would take many passes, which matters if they are long.
-            tries = max(2 * self._started, int(self._others / _PER_WAKEUP))
+            tries = max(_ROUND_GROWTH * self._started, int(self._others / _PER_WAKEUP))
         self._tries[self._lane] = max(1, tries)
-        self._started, self._is_spent = 0, False
+        self._started = 0
+        self._is_spent = False
