@@ -79,7 +79,8 @@ def noticing_silence(
 ) -> ChannelSettings:
     """Return ``settings`` under the rule. A keepalive that they already have keeps its times, and is only paced."""
     given = settings.keepalive
-    return replace(settings, keepalive=keepalive_for(peer, transport) if given == _UNSET else _paced(given, peer))
+    keepalive = keepalive_for(peer, transport) if given == _UNSET else _paced(given, peer)
+    return replace(settings, keepalive=keepalive)
 
 
 def _paced(given: KeepaliveSettings, peer: PeerKind) -> PacedKeepalive:

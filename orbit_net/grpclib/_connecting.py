@@ -106,7 +106,8 @@ class HookedChannel(client.Channel):
                 error.add_note(_ON_TRIO)
             raise
         finally:
-            offered, self._offered = self._offered, []
+            offered = self._offered
+            self._offered = []
             for unused in offered:
                 if unused is not link:
                     unused.close()
@@ -149,7 +150,8 @@ class HookedChannel(client.Channel):
             self.link = None
         self._taken = None
         link = self.link
-        if link is None or link.is_closing() or any(one is not link for one in self._accepted.values()):
+        is_accepted_by_all = all(accepted is link for accepted in self._accepted.values())
+        if link is None or link.is_closing() or not is_accepted_by_all:
             made: Any = await self._adapter.__connect__()
             link = checked(self.link if made is None else made, "__connect__")
         if link.stream is None or link.is_closing():

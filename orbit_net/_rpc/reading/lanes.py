@@ -53,7 +53,8 @@ class Lane:
         self.last: SlicedDecoding | None = None
         self.densities: BoundedDict[int, float] = BoundedDict(_REMEMBERED)
         self.next_ticket = count().__next__
-        self._is_taken = self._prefers_returning = False
+        self._is_taken = False
+        self._prefers_returning = False
         self._waiting: dict[str, dict[object, deque[anyio.Event]]] = {}
         self._returning: list[tuple[int, anyio.Event]] = []
 
@@ -82,7 +83,8 @@ class Lane:
         """End a turn, and give the next one to the first sender, which then moves to the back."""
         self._prefers_returning = not self._prefers_returning
         if self._returning and (self._prefers_returning or not self._waiting):
-            self._returning.pop(0)[1].set()
+            _, oldest = self._returning.pop(0)
+            oldest.set()
             return
         if not self._waiting:
             self._is_taken = False

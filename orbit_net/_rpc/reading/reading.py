@@ -113,7 +113,8 @@ class Reading:
             self.data = data
         else:
             self._inflater = data
-        self.has_ended = self._is_active = False
+        self.has_ended = False
+        self._is_active = False
         self._decode = decode
         self._sender = sender
         self._on_inflated = on_inflated
@@ -178,7 +179,8 @@ class Reading:
         if not self._is_metered:
             return self._decode(self.data)
         size = len(self.data)
-        may_fit = size <= _MEDIUM and size * self._lane.densities.get(hash(self._sender), 0.0) <= _ALLOWANCE
+        expected_units = size * self._lane.densities.get(hash(self._sender), 0.0)
+        may_fit = size <= _MEDIUM and expected_units <= _ALLOWANCE
         try:
             return self._in_one_step(Attempt(_ALLOWANCE if may_fit else _PROBE))
         except Stopped:
@@ -200,7 +202,8 @@ class Reading:
         if (inflater := self._inflater) is not None:
             while not inflater.advance():
                 await self._pause(supervisor, inflater.size)
-            self.data, self._inflater = inflater.take(), None
+            self.data = inflater.take()
+            self._inflater = None
             if self._on_inflated is not None:
                 self._on_inflated(len(self.data))
             if (message := self._attempt()) is not _PENDING:

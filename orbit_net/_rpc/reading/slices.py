@@ -106,9 +106,11 @@ class SlicedDecoding:
 
     def __init__(self, decode: Callable[[bytes], Any], data: bytes) -> None:
         self.units = 0
-        self._is_running = self.needs_loop = False
+        self._is_running = False
+        self.needs_loop = False
         self._job: tuple[Callable[[bytes], Any], bytes] | None = (decode, data)
-        self._is_finished = self._is_abandoned = False
+        self._is_finished = False
+        self._is_abandoned = False
         self._pause_at = SLICE
         self._until = inf
         self._message: Any = None
@@ -141,7 +143,8 @@ class SlicedDecoding:
                 Thread(target=copy_context().run, args=arguments, name="orbit_net.decoder", daemon=True).start()
                 return
         _threads.leave(self)
-        self.needs_loop = self._is_finished = True
+        self.needs_loop = True
+        self._is_finished = True
         self._is_running = False
 
     @property

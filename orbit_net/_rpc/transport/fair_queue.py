@@ -88,7 +88,7 @@ SMALL: Final = 512
 LARGE: Final = 32_768
 """Bytes that can use up a window. A larger piece counts as no more, because it is either cheap or done in slices."""
 SETUP: Final = 4_096
-"""Bytes that take as long as a step in setting up a connection, such as the signature of a TLS handshake."""
+"""Bytes that take as long as one stage of setting up a connection, such as the signature of a TLS handshake."""
 _GRACE: Final = 0.04
 """Seconds after the window in which small pieces still run. Waiting would add a tenth to the cost of a small call."""
 _SPARE: Final = 4_096
@@ -109,6 +109,8 @@ _FEW_SOURCES: Final = 8
 """Waiting sources whose calls cannot make the passes grow far, since each has at most a hundred."""
 _PER_TRY: Final = 0.001
 """Seconds of its window for which a round tries at least one piece. A vain try costs a hundredth of that."""
+_ROUND_GROWTH: Final = 2
+"""Pieces that a round tries for each that the last one started. Doubling soon fills a window with cheap pieces."""
 
 
 @dataclass(slots=True, eq=False)
@@ -159,9 +161,12 @@ class FairQueue:
         """The bytes that a connection has had processed if it always had a backlog: the virtual time of the tags."""
         self._round_seconds = BUDGET
         self._round_until = -inf
-        self._woken = self._started = 0
-        self._rests = self._long_rounds = 0
-        self._pass_began = self._last_rest = 0.0
+        self._woken = 0
+        self._started = 0
+        self._rests = 0
+        self._long_rounds = 0
+        self._pass_began = 0.0
+        self._last_rest = 0.0
         self._others = 0.0
         """The seconds that other tasks take in a pass."""
 
@@ -246,7 +251,8 @@ class FairQueue:
         if not self._waiting:
             if self._rests:  # their measurement is incomplete
                 self._others = 0.0
-            self._started = self._rests = 0
+            self._started = 0
+            self._rests = 0
             return
         # trio runs a pass in either direction, so the tasks of the last round may be still to come.
         if not self._woken:
@@ -264,27 +270,34 @@ class FairQueue:
         """Leave the next passes without a round, since the last was long."""
         self._long_rounds += 1
         if self._others < BUDGET or self._long_rounds >= _ROUNDS_PER_REST:
-            self._rests, self._long_rounds = _REST, 0
-            self._others = self._last_rest = inf
+            self._rests = _REST
+            self._long_rounds = 0
+            self._others = inf
+            self._last_rest = inf
 
     def _end_rest(self, others: float) -> None:
         """Size the rounds by a pass without one, in which other tasks have taken ``others`` seconds."""
         self._rests -= 1
         # The least, because some passes run what the round has caused, and counting that would make rounds grow.
         # Of two passes together, because on trio a task may run before this callback in one and after it in the next.
-        self._others = min(self._others, (self._last_rest + others) / 2)
+        mean_of_two = (self._last_rest + others) / 2
+        self._others = min(self._others, mean_of_two)
         self._last_rest = others
         if not self._rests:
             share = _SHARE_OF_LOOP * (_REST + 1) * self._others
             is_crowded = self.have_calls_waited and len(self._backlogs) > _FEW_SOURCES
-            self._round_seconds = BUDGET if is_crowded else min(max(BUDGET, share), _MAX_ROUND)
+            if is_crowded:
+                self._round_seconds = BUDGET
+            else:
+                self._round_seconds = min(max(BUDGET, share), _MAX_ROUND)
             self.have_calls_waited = False
 
     def _begin_round(self) -> None:
-        tries = max(2 * self._started, round(self._round_seconds / _PER_TRY))
+        tries = max(_ROUND_GROWTH * self._started, round(self._round_seconds / _PER_TRY))
         self._started = 0
         for _, _, piece in self._waiting[:tries]:
-            wakeup, piece.wakeup = piece.wakeup, None
+            wakeup = piece.wakeup
+            piece.wakeup = None
             assert wakeup is not None
             self._woken += 1
             wakeup.set()

@@ -44,7 +44,7 @@ class Handover:
         self._sweep_delay = _MIN_SWEEP_DELAY
 
     async def step(self) -> None:
-        """Do what is due. A step that fails is repeated by the next call."""
+        """Do the part of the handover that is due. Whatever fails is repeated by the next call."""
         parts = self._parts
         self._update_peers()
         if parts.reach.withdrawn:

@@ -142,7 +142,8 @@ class ReachMonitor(Feature):
 
     def _targets(self) -> dict[NodeId, str]:
         """Return the other nodes. Raft members count without a lease too, which an unreachable leader costs them."""
-        parts, targets = self._parts, {}
+        parts = self._parts
+        targets = {}
         if parts.config.has_raft:
             targets = {node: at for node, at in parts.members.addresses().items() if parts.members.is_member(node)}
         targets |= {info.id: info.target for info in self._directory.nodes}
@@ -195,7 +196,8 @@ class ReachMonitor(Feature):
         self._update_peers(now)
 
     def _update_peers(self, now: float) -> None:
-        state, own = self._state, self._parts.node_id
+        state = self._state
+        own = self._parts.node_id
         state.failing = self._evidence.failing()
         # A peer that is down loses its registration within a lease, and is not logged here.
         for peer in state.failing.keys() - self._logged:
@@ -220,7 +222,8 @@ class ReachMonitor(Feature):
         if query.stopping:
             self._crashes.see(peer, NodeStatus.DRAINING, anyio.current_time())
         self._evidence.heard(peer, anyio.current_time(), steady_for=query.steady_seconds)
-        verdict, probe = self._evidence.verdict(peer), self._probes.get(peer)
+        verdict = self._evidence.verdict(peer)
+        probe = self._probes.get(peer)
         if not query.withdrawn:
             self._abandoned.discard(peer)
         elif verdict.error and probe is not None and not probe.responds and peer not in self._abandoned:

@@ -66,7 +66,8 @@ class Dialing:
 
     async def check_port(self, target: str) -> None:
         """Open and close a TCP connection. Raises :class:`OrbitError` if that fails."""
-        address, credentials = parse_address(target), self._factory.credentials(target)
+        address = parse_address(target)
+        credentials = self._factory.credentials(target)
         stream: ByteStream | None = None
         with anyio.move_on_after(_TIMEOUT):
             stream = await self._tcp.connector(address)()
@@ -117,7 +118,8 @@ class Probe:
         if not is_connected or started >= self._port_due:
             failure = await self._check_port(started)
         if failure is not None and not is_connected:
-            self.responds, self.report = False, None
+            self.responds = False
+            self.report = None
             self.disconnect()
             return failure
         timeout = _TIMEOUT if is_connected else _HANDSHAKE_TIMEOUT + _TIMEOUT
@@ -155,7 +157,8 @@ class Probe:
         except OrbitError as error:
             is_unconnected = isinstance(error.__cause__, ConnectError)
             is_silent = isinstance(error, DeadlineExceeded)
-            self.responds, self.report = not (is_unconnected or is_silent), None
+            self.responds = not (is_unconnected or is_silent)
+            self.report = None
             if is_silent:
                 self.disconnect()
             elif is_unconnected:  # the channel may report an attempt that started before this call
@@ -165,7 +168,9 @@ class Probe:
             return None
         # Only a known node counts as another one: Orbit-RS may respond with a name of its own choice.
         if responder != self.peer and is_node(responder):
-            self.responds, self.report = False, None
+            self.responds = False
+            self.report = None
             return Failure(Fault.ADDRESS, f"{self.target} is the address of {responder}", started)
-        self.responds, self.report = True, response.reach
+        self.responds = True
+        self.report = response.reach
         return None

@@ -42,9 +42,13 @@ class Withdrawal:
             self._consider_return(now, verdicts)
             return
         reporters = sum(1 for verdict in verdicts if verdict.error and verdict.failing_for >= self._lease)
-        if reporters >= _MIN_REPORTERS and reporters > peers / 2 and steady_for >= self._lease:
+        is_majority = reporters > peers / 2
+        if reporters >= _MIN_REPORTERS and is_majority and steady_for >= self._lease:
             is_relapse = now - self._returned_at < _RELAPSE * self._lease
-            self._hold = min(2 * self._hold, _MAX_HOLD * self._lease) if is_relapse else self._lease
+            if is_relapse:
+                self._hold = min(2 * self._hold, _MAX_HOLD * self._lease)
+            else:
+                self._hold = self._lease
             self._unreachable_at = now
             self.is_withdrawn = True
 

@@ -53,6 +53,8 @@ _MIN_HITS: Final = 4
 """Rows that save about as much time as a miss wastes."""
 _PAUSE: Final = 32
 """Rows that are left to the general decoder after a miss with fewer hits. That bounds the waste on a list of misses."""
+_ROW_HEADER: Final = 2
+"""Bytes before the content of a short row: one for its tag, and one for its length."""
 _MISSES: Final = (IndexError, KeyError, TypeError, ValueError, struct.error)
 
 
@@ -88,14 +90,15 @@ def rows_source(field: Field, *, counted: bool) -> Source | None:
             with source.block("if not state.reserve.take(blocks):"):
                 source.lines("del found[paid_rows:]", "return paid_position, end")
         source.line(f"if len(found) - first >= {_MIN_HITS}: return position, position")
-        source.line(f"return position, position + {_PAUSE} * (size + 2)")
+        source.line(f"return position, position + {_PAUSE} * (size + {_ROW_HEADER})")
     return source
 
 
 def _copy_row(source: Source, tag: int) -> None:
     """Copy the ``size`` bytes of the row at ``position``, and one more, into ``row``. The row ends at ``stop``."""
-    source.lines("size = data[position + 1]", "start = position + 2")
+    source.lines("size = data[position + 1]", f"start = position + {_ROW_HEADER}")
     with source.block("if size > 127:"):
+        # A varint has 7 bits per byte. Subtracting 1 from the second byte cancels the first one's continuation bit.
         # A length of three bytes also comes out as too large.
         source.lines("size += (data[start] - 1) * 128", "start += 1", f"if size >= {SLICED}: break")
     # The budget has a surcharge for an empty row.

@@ -134,6 +134,7 @@ _TICK: Final = 1.0
 _STALLED_TICKS: Final = 10
 """Ticks without a byte after which a message is reset. Not seconds: the server's own stall must not count."""
 
+_MIB: Final = 2**20
 _SETTING: Final = "ServerSettings.max_request_memory"
 _IN_DANGER: Final = f"the server is out of memory, and this connection's requests hold the most ({_SETTING})"
 _STALLED: Final = f"the request stopped arriving while the server was short of memory ({_SETTING})"
@@ -162,8 +163,11 @@ class RequestMemory:
         self._timer: Timer | None = None
         self._ticked_at = -inf
         self._is_crowded = False
-        self._until_look = self._since_survey = 0
-        self._surveyed_use = self._surveyed_worst = self._promised = 0
+        self._until_look = 0
+        self._since_survey = 0
+        self._surveyed_use = 0
+        self._surveyed_worst = 0
+        self._promised = 0
         self._surveyed_share = 0.0
         self._waiting: dict[Claim, None] = {}
         self._admitted: dict[Claim, None] = {}
@@ -210,7 +214,8 @@ class RequestMemory:
         if claim.is_closed or self.calls[claim.stream].cancelled:  # its handler is cleaning up
             return True
         if claim not in self._waiting:
-            claim.wanted, claim.waiting_since = size, self._timers.now()
+            claim.wanted = size
+            claim.waiting_since = self._timers.now()
             self._waiting[claim] = None
             self._survey_soon()
         return False
@@ -315,15 +320,16 @@ class RequestMemory:
             _log.warning(
                 "requests hold about %d MiB, above the budget of %d MiB; large messages wait "
                 "(ServerSettings.max_request_memory)",
-                survey.used >> 20,
-                self.limit >> 20,
+                survey.used // _MIB,
+                self.limit // _MIB,
             )
         if is_in_danger:
             self._end_largest(survey, now)
         if now >= self._ticked_at + _TICK:
             self._ticked_at = now
             self._reset_stalled(survey, -room)
-        self._admit(survey, room, now, can_afford=self._is_default and share is not None and share < _NEARLY_FULL)
+        can_afford = self._is_default and share is not None and share < _NEARLY_FULL
+        self._admit(survey, room, now, can_afford=can_afford)
         if self._is_crowded or self._waiting:
             self._survey_by(self._ticked_at + _TICK)
         else:
@@ -333,7 +339,8 @@ class RequestMemory:
         """Withdraw the admission of messages whose decoding has not started. Those before them may have expanded."""
         for claim in [claim for claim in self._admitted if claim.is_reading and not claim.working]:
             del self._admitted[claim]
-            claim.admitted_at, claim.waiting_since = None, now
+            claim.admitted_at = None
+            claim.waiting_since = now
             self._waiting[claim] = None
 
     def _end_largest(self, survey: Survey, now: float) -> None:
@@ -356,7 +363,8 @@ class RequestMemory:
         self._end_batch()
 
     def _end_batch(self) -> None:
-        batch, self._to_end = self._to_end[:_ENDED_TOGETHER], self._to_end[_ENDED_TOGETHER:]
+        batch = self._to_end[:_ENDED_TOGETHER]
+        self._to_end = self._to_end[_ENDED_TOGETHER:]
         for stream in batch:
             if stream in self.calls:
                 _end(stream, _IN_DANGER)
@@ -364,7 +372,8 @@ class RequestMemory:
             self._survey_soon()
 
     def _reset_stalled(self, survey: Survey, excess: int) -> None:
-        before, self._stalled = self._stalled, {}
+        before = self._stalled
+        self._stalled = {}
         stalled = []
         for stream, holding in survey.holdings.items():
             if holding.buffered > SMALL and is_starved(stream):
@@ -399,12 +408,12 @@ class RequestMemory:
             replaces = holding.decoded >= claim.wanted
             handlers_hold_little = survey.decoded - holding.decoded <= self.limit * _RESERVE
             other_guests = survey.guests - (holding.total if claim.is_guest else 0)
-            if claim.wanted <= room:
+            if claim.wanted <= room:  # rule 1
                 claim.is_guest = False
-            elif holds_little and other_guests < self.limit * _RESERVE:
+            elif holds_little and other_guests < self.limit * _RESERVE:  # rule 2
                 claim.is_guest = True
                 survey.guests += claim.wanted
-            elif is_moving or not (can_afford or replaces or handlers_hold_little):
+            elif is_moving or not (can_afford or replaces or handlers_hold_little):  # rule 3 fails too
                 continue
             room -= claim.wanted
             held[connection] += claim.wanted

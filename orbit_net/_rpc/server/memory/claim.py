@@ -35,11 +35,15 @@ class Claim(Supervisor):
 
     def __init__(self, stream: CallStream, has_room: Callable[[Claim, int], bool], note: Callable[[int], None]) -> None:
         self.stream = stream
-        self.decoded = self.working = self.promised = self.wanted = 0
+        self.decoded = 0
+        self.working = 0
+        self.promised = 0
+        self.wanted = 0
         self.waiting_since = inf
         self.admitted_at: float | None = None
         self.is_guest = False
-        self.is_reading = self.is_closed = False
+        self.is_reading = False
+        self.is_closed = False
         self._has_room = has_room
         self._note = note
         self._changed = Signal()
@@ -57,12 +61,14 @@ class Claim(Supervisor):
         await self._changed.wait()
 
     def holds(self, size: int) -> None:
-        grown, self.working = size - self.working, size
+        grown = size - self.working
+        self.working = size
         self._note(grown)
 
     def hand_over(self, message: object, size: int) -> None:
         """Note that the handler has got ``message``, which takes about ``size`` bytes."""
-        self.decoded, self.working = size, 0
+        self.decoded = size
+        self.working = 0
         try:
             self._message = ref(message)
         except TypeError:  # such as bytes

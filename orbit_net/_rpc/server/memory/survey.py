@@ -57,7 +57,10 @@ class Survey:
     def __init__(self, calls: Mapping[CallStream, OpenCall], claims: Mapping[CallStream, Claim]) -> None:
         self.holdings: dict[CallStream, Holding] = {}
         self._expansion_of = cache(expansion_of)
-        self.used = self.worst = self.decoded = self.guests = 0
+        self.used = 0
+        self.worst = 0
+        self.decoded = 0
+        self.guests = 0
         self.by_connection: Counter[object] = Counter()
         for stream, call in calls.items():
             if not call.cancelled:
