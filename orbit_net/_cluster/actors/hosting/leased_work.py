@@ -3,7 +3,8 @@
 The pacer delays only starts. In a burst of methods that compute after an await, hundreds may have started before the
 first one computes, and would all resume in one pass of the event loop.
 
-A timeout around a held await does not fire, except around a sleep on trio, which itself ends by cancellation.
+When an await is held back in this way, a timeout around it does not fire. The exception is a sleep on trio, because
+trio ends a sleep by cancellation.
 """
 
 from __future__ import annotations

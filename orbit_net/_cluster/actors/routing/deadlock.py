@@ -1,9 +1,11 @@
 """Detects deadlocks between actors that wait for each other's invocations, on one node and across nodes.
 
-A chain of nested invocations that returns to one of its own actors is rejected when it is sent (:mod:`chain`). Two
-chains can also block each other: A's method invokes B while B's method invokes A. Every such cycle has an actor that
-waits for an invocation while another actor's invocation is queued in its mailbox. A node with such an actor collects
-the wait-for graph from its peers. The victim is always a queued invocation, so it has not run and may be retried.
+A chain of nested invocations that returns to one of its own actors is rejected when it is sent (:mod:`chain`). This
+module handles two chains that block each other, as when A's method invokes B while B's method invokes A.
+
+Every such cycle has an actor that waits for an invocation of its own, while another actor's invocation is queued in its
+mailbox. A node with such an actor collects the wait-for graph from its peers. To break a cycle, a queued invocation is
+rejected. That invocation has not run, so it may be retried.
 """
 
 from __future__ import annotations

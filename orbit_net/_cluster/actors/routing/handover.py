@@ -6,9 +6,11 @@ disagree about who is active, so the hash alone cannot keep an actor from runnin
 
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other for the same actor, the one with the higher hash wins.
-2. A stand-in queries every peer. A primary skips the peers that have reported that they are stand-ins for no actor,
-   until they query it for one of its actors. So a stable cluster sends no queries.
-3. When a node returns, its stand-ins deactivate its actors. By rule 1, it activates each only after that.
+2. A stand-in queries every peer. A primary skips a peer that has reported that it is not a stand-in for any actor. It
+   queries that peer again once the peer has queried it for one of the primary's actors. So a stable cluster sends no
+   queries.
+3. When a primary returns, its stand-ins deactivate its actors. By rule 1, the primary activates each actor only after
+   that deactivation.
 
 A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed or be
 partitioned, which cannot be told apart: it is presumed dead after ``_TRIES`` timeouts.

@@ -4,8 +4,9 @@ A save drops the receipts that have expired, but a deleted actor is never saved 
 now and then, a page at a time. If a record has no state, and all its receipts have expired, the node removes them and
 empties the actor's :mod:`archive`. The record itself stays: see :meth:`Receipts.without_results`.
 
-The reminder index could find these records without a scan. But it has none of the tombstones of earlier releases, whose
-nodes would also invoke such an actor in each poll. And an invocation runs ``on_activate``, and needs the class.
+The reminder index could find these records without a scan, but is not used for three reasons. The tombstones of earlier
+releases are not in the index. Nodes of those releases would invoke an indexed actor in each poll. And an invocation
+runs ``on_activate``, and needs the actor's class.
 
 A sweep needs no lease and no activation. Its write keeps the fencing token, and is guarded by the version that it has
 read, so it never overwrites a save. An active actor stops trusting its cached record well before a sweep may change it.
@@ -15,7 +16,8 @@ sweeps for all, and another continues after a restart::
 
     {"format":1,"after":"Order/o-17","at":1800000000000}
 
-``after`` is empty once the sweep has finished. The record is a hint: two sweeps at once only repeat each other's reads.
+``after`` is empty once the sweep has finished. The record is a hint: two concurrent sweeps only repeat each other's
+reads.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Notices assignments to the fields of some dataclass instances, including those that change nothing. No I/O.
 
-A field that is not stored yet shows its default. Assigning that very value leaves no trace in the object, but it has to
-be saved, because a later version of the class may have another default. So while a turn works on such state, its
-classes have a ``__setattr__`` that reports to the turn. State that is stored completely needs none of this.
+Suppose that a class has the new field ``limit: int = 10``, which an actor's record does not have yet. The assignment
+``state.limit = 10`` leaves the object unchanged. It must still be saved, because a later version of the class may have
+another default.
+
+So while a turn works on a state that has such unstored fields, the state's classes get a ``__setattr__`` that reports
+each assignment to the turn. A state whose fields are all stored needs no such hook.
 """
 
 from __future__ import annotations

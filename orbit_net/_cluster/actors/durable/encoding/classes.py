@@ -1,6 +1,6 @@
 """The converters of classes with fields: dataclasses, named tuples, typed dictionaries and protobuf messages. No I/O.
 
-With ``stored``, writing rejects an object that would not be the same after reading.
+If the option ``stored`` is set, a converter refuses to write an object that would be different when it is read back.
 """
 
 from __future__ import annotations

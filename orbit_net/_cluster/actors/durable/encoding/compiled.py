@@ -1,7 +1,7 @@
 """Straight-line converters for the usual dataclass, since every turn decodes and encodes its whole state. No I/O.
 
-They handle a class whose constructor only assigns its fields, and a value that has exactly those fields, without a
-visitor. Everything else goes to the general converter, whose results and errors they share.
+These converters handle the simple case: the class's constructor only assigns its fields, the value has exactly those
+fields, and no visitor is in use. Every other case goes to the general converter. Both give the same results and errors.
 
 They save 11 % of the instructions of a whole durable call on SQLite whose state has 50 objects, and at most 2 % if the
 state is one small object (counted by cachegrind).

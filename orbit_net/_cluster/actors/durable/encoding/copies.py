@@ -1,8 +1,11 @@
 """Notices copies of dataclasses and named tuples, so that unknown fields pass to a copy and to nothing else. No I/O.
 
-No comparison of values distinguishes ``replace(old, id=2)`` from ``Invoice(2, old.customer)``. So a class that is read
-with unknown fields gets wrappers around the methods that copying calls. Other classes are left as they are, and only
-:mod:`unknown_fields` uses this module. A copy that is made in any other way is reported when the state is saved.
+``replace(old, id=2)`` is a copy, and must keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new
+object, and must not get them. The two results can be equal, so comparing values cannot distinguish them.
+
+So once an object is read with unknown fields, its class gets wrappers around the methods that copying calls. Other
+classes are left as they are. A copy that bypasses those methods is reported when the state is saved. Only
+:mod:`unknown_fields` uses this module.
 """
 
 from __future__ import annotations

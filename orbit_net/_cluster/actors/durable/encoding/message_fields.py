@@ -1,10 +1,12 @@
 """Finds the unknown fields of a protobuf message and of each message within it. No I/O.
 
-Parsing ProtoJSON drops them, so they are the difference between the stored JSON and that of the parsed message.
+Parsing ProtoJSON drops unknown fields. So they are found by comparing the stored JSON with the JSON of the parsed
+message.
 
-Google's library copies a message into its place, and replaces one by overwriting it, so the identity of its objects
-means nothing. Such a message carries a *marker* instead: a digest of its unknown fields, as an unknown field of the
-binary format, which that library itself copies and clears.
+Unknown fields are normally tracked by the identity of their object. That fails for Google's library, which copies a
+message into its parent, and replaces a message by overwriting it. So such a message carries a *marker*: a digest of its
+unknown fields. The marker is itself stored as an unknown field of the binary format, so Google's library copies and
+clears it together with the message.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Marks the objects and arrays that ``upgrade_state`` may have built from tagged ones. No I/O.
 
-A comprehension does not copy a tag, and nothing shows which stored value its result stands for. So no tag is restored.
-The marks only let a union reject a value that it would otherwise read as another class than it may have had.
+A hook may rebuild an object, as in ``{name: value for name, value in card.items()}``. The result has lost the tag that
+named its class, and nothing shows which stored object it came from. So the tag cannot be restored, and the result is
+only marked. A union rejects a marked value if it might otherwise read the value as the wrong class.
 """
 
 from __future__ import annotations

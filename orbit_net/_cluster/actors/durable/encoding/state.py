@@ -1,7 +1,7 @@
 """An actor's state as text, and the object that one turn makes of it. No I/O.
 
-Only the text outlives a turn. Each turn decodes an object of its own, so the next turn sees exactly what a new
-activation would, a failed turn leaves nothing behind, and no object is shared with another turn or actor.
+Only the text outlives a turn, and each turn decodes an object of its own from it. So the next turn sees exactly what a
+new activation would see. A failed turn leaves nothing behind, and no object is shared with another turn or actor.
 """
 
 from __future__ import annotations

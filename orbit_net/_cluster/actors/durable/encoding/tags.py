@@ -1,11 +1,19 @@
 """Tags: the parts of a value that its JSON does not show. No I/O.
 
-A tag is the class of a union member, the time zone of a time, ``tuple`` for a tuple without an annotation, or ``as``
-and the annotation of a union member that is no class with fields. In memory it is an attribute of the JSON value.
+For example, the JSON of an object in a ``Card | Cash`` field does not show which class it has. In memory, a tag is an
+attribute of the JSON value. A tag is one of these:
 
-In a record or a header, all tags form a tree *beside* the value, which a reader that does not know it ignores. A node
-of that tree is a tag, an array with a node or null for each item, or an object with the tag in ``is``, the nodes of
-fields in ``.name``, and those of items in ``items``.
+- the class of a union member;
+- ``as`` followed by an annotation, for a union member that is not a class with fields;
+- the time zone of a time;
+- ``tuple``, for a tuple without an annotation.
+
+In a record or a header, all tags form a tree *beside* the value, so a reader that does not know tags can ignore them. A
+node of that tree is one of these:
+
+- a tag;
+- an array, with a node or null for each item of the value;
+- an object, with the value's own tag in ``is``, the node of each field in ``.name``, and the items' nodes in ``items``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Keeps the fields that a newer class has written and this node's class lacks, and writes them back. No I/O.
 
-They are kept beside the objects, by identity, so a program cannot see them. A copy of an object, as by
-``dataclasses.replace``, has them too, and a newly constructed object never does. For protobuf messages, see
-:mod:`message_fields`.
+These *unknown fields* are kept outside the objects, by each object's identity, so a program cannot see them. A copy of
+an object, such as one from ``dataclasses.replace``, inherits them. A newly constructed object never has any. For
+protobuf messages, see :mod:`message_fields`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
 """Keeps receipts out of a commit that would be too large with them.
 
-A record has all receipts of its actor, up to some hundred kilobytes, and a transaction writes up to 32 records. If they
-do not fit one commit, the stored receipts of some actors are first copied to a second record each, the *archive*. The
-commit then writes records of format 2, which have only the newer receipts. The next save that fits writes format 1.
+An actor's record holds all its receipts, which can take some hundred kilobytes. A transaction writes up to 32 records,
+so they may not fit into one commit. In that case the stored receipts of some actors are first copied to a second record
+for each actor, its *archive*. The commit then writes those actors' records in format 2, which holds only the newer
+receipts. The next save that fits writes format 1 again.
 
-An archive is written only on condition that its actor's record is unchanged, and has all receipts of that record. So
-writing it never changes what a reader finds, and it does not matter whether the commit follows.
+An archive is written only if the actor's record is unchanged, and it holds all receipts of that record. So a reader
+finds the same receipts before and after that write, whether or not the commit follows.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Notices that the wall clock has gone back, even across a restart, and finds the reminders that this has stranded.
 
-A periodic reminder that was scheduled by a clock a year ahead is not due for a year after that clock is corrected, and
-the index shows nothing unusual. So the nodes keep the latest time at which any such reminder was scheduled in a record
-of its own. If that time is in the future, a node reads the records of all pending reminders once.
+Suppose that a node's clock is a year ahead when it schedules a periodic reminder. After the clock is corrected, that
+reminder is not due for a year, and the reminder index shows nothing unusual. So the nodes keep a separate record with
+the latest time at which any periodic reminder was scheduled. If that time is in the future, the clock has gone back,
+and a node reads the records of all pending reminders once.
 """
 
 from __future__ import annotations

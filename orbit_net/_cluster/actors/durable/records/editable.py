@@ -1,8 +1,11 @@
 """The form in which an operator sees and edits a state, and the validation of an edited one. No I/O.
 
-A record keeps tags in a tree beside the value, which an edit would put out of step. Here each value has its own: an
-object in the field ``$type``, and any other value in a wrapper ``{"$type": tag, "$value": value}``. An object that
-itself has a field ``$value`` is wrapped too, without a tag.
+A record keeps its tags in a tree beside the state, and that tree would no longer match after an edit. So in the
+editable form, each value carries its own tag:
+
+- An object has its tag in the field ``$type``.
+- Any other tagged value is wrapped: ``{"$type": tag, "$value": value}``.
+- An object that itself has a field ``$value`` is wrapped too, in a wrapper without a tag.
 """
 
 from __future__ import annotations

@@ -1,15 +1,20 @@
 """The receipts by which an actor applies each call at most once. No I/O.
 
 The runtime's own retries use *slots*, as NFSv4.1 sessions do (RFC 8881 §2.10.6). A caller uses a slot for one call at a
-time, with a growing sequence number, so an actor keeps one receipt per concurrent caller and not one per call.
+time, and gives each call in that slot a higher sequence number. So an actor keeps one receipt per concurrent caller,
+and not one per call.
 
-Receipts are dropped in the end, and each table keeps the latest time that it has dropped. A repeated call with a later
-time has not been applied. A first attempt cannot be judged that way, which would reject callers with slow clocks. It
-can have been applied only through its own retry, so a second table has the rare calls that were saved in a retry.
+Old receipts are dropped, so a missing receipt does not prove that a call is new. Each table of receipts therefore keeps
+the time of the latest one that it has dropped. If a retry has no receipt, and its call was made after that time, the
+call has not been applied.
 
-The time of a call comes from its caller's clock, and must not affect other callers. So a receipt never has a time in
-the actor's future. Instead the actor notes by how much that caller's clock *leads*, and subtracts this from the times
-of that caller alone.
+A first attempt is not checked against that time, because callers with slow clocks would be rejected. A first attempt
+can have been applied only if its own retry has overtaken it. So a second table records the rare calls that were saved
+in a retry.
+
+The time of a call comes from its caller's clock, and a wrong clock must not affect other callers. So a receipt never
+gets a time that is in the future on the actor's clock. Instead, the actor records by how much that caller's clock is
+ahead (its *lead*), and subtracts the lead from the times of that caller alone.
 """
 
 from __future__ import annotations

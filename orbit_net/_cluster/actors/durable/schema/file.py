@@ -1,8 +1,8 @@
 """The schema file: the schemas of an application's types, as text for version control. No I/O.
 
-The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema, which
-is kept only if the current one has lost or changed something of it, takes one line. So does each step, and each
-part of an interface. 0.4.0 ignores those two.
+The current schema of a type has one line for each field, so a diff shows what has changed. An earlier schema is kept
+only if the current one has lost or changed a part of it, and takes a single line. Each upgrade step and each part of an
+interface also take one line. Release 0.4.0 ignores the lines of upgrade steps and interfaces.
 """
 
 from __future__ import annotations

@@ -4,11 +4,12 @@ Its stored form is the record ``#schema/Type``, or an entry of a schema file::
 
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
-The optional field ``steps`` has a :class:`Step` for each earlier version. 0.4.0 drops it when it writes.
+The optional field ``steps`` has an upgrade step (:class:`Step`) for each earlier version. Release 0.4.0 drops that
+field when it writes the record.
 
-0.5.0 stores ``"converts":["state"]`` both for a step that it has seen and for one that it has guessed. So a record
-adds ``"certain":true`` to the former, which 0.5.0 drops when it writes. A schema file needs no such mark, since a
-wrong guess fails the check that would write it.
+Release 0.5.0 stores ``"converts":["state"]`` both for an upgrade step that it has seen and for one that it has guessed.
+To distinguish the two, a record now marks a seen one with ``"certain":true``. Release 0.5.0 drops that mark when it
+writes. A schema file needs no such mark, since a wrong guess fails the check before the file is written.
 """
 
 from __future__ import annotations

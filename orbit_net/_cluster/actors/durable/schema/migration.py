@@ -1,6 +1,7 @@
 """Rewrites the state of all actors of a type in its current schema, so that the earlier schemas can be retired.
 
-A record that is current is only read, so a migration that was interrupted needs no saved position: it runs again.
+A migration does not write a record that is already in the current schema. So an interrupted migration needs no saved
+position, and simply runs again from the start.
 """
 
 from __future__ import annotations

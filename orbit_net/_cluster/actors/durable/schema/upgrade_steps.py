@@ -1,12 +1,14 @@
 """Finds the conversions that a class's ``upgrade_state`` lacks. No I/O.
 
-An *upgrade step* converts a state of one version to the next. In this package, "step" always means that.
+An *upgrade step* converts a state of one version to the next. Upgrade step 1 converts version 1 to version 2.
 
-Types do not show whether a step is needed: cents and euros may both
-be integers. A record does not show whether one has run: zero cents are zero euros. So each step is probed, and the
-history keeps the fields that it has used. A later class must convert those too. Otherwise it has a *gap*, which no
-unconverted record may pass. A step that the store has never seen is required only by ``strict_upgrades``: a correct
-class may have raised its version without one.
+Types do not show whether an upgrade step is needed: cents and euros may both be integers. A record does not show
+whether one has run: zero cents are zero euros. So a node probes each upgrade step, and the schema history keeps the
+fields that the upgrade step has used. A later class must convert those fields too. If it does not, it has a *gap*, and
+a record that needs the missing conversion is not read.
+
+A correct class may have raised its version without converting anything. So an upgrade step that the store has never
+seen is required only under ``strict_upgrades``.
 
 For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
 
@@ -15,22 +17,23 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
     if version == 2:
         data = {name: value for name, value in data.items() if value is not None}
 
-1. Version 2 starts. The probe of step 1 ends at the division, so the history records that it converts
+1. Version 2 starts. The probe of upgrade step 1 ends at the division, so the history records that it converts
    ``state.balance``.
-2. Version 3 starts. No placeholder is None, so step 2 has no effect on them, and is recorded as converting nothing.
-   It still runs on every record.
-3. A later class loses step 1. Its probe no longer uses ``state.balance``, which is a gap. A record of version 1 fails
-   and stays as it is, until the step is back or an operator accepts the gap. Records of version 2 are read.
-4. A later class loses step 2. There is no evidence of that, so nothing fails.
+2. Version 3 starts. No placeholder is None, so upgrade step 2 has no effect on them, and is recorded as converting
+   nothing. It still runs on every record.
+3. A later class loses upgrade step 1. Its probe no longer uses ``state.balance``, which is a gap. A record of version 1
+   fails and stays as it is, until the upgrade step is back or an operator accepts the gap. Records of version 2 are
+   read.
+4. A later class loses upgrade step 2. There is no evidence of that, so nothing fails.
 
-A probe therefore has three outcomes. It *sees* a step that uses a field. It *rules out* a step if the hook returns the
-state without touching it. Otherwise it cannot tell, as for step 2.
+A probe therefore has three outcomes. It *sees* an upgrade step if the hook uses a field. It *rules out* an upgrade step
+if the hook returns the state without touching it. Otherwise the probe is inconclusive, as for upgrade step 2 above.
 
-0.4.0 records no steps, so its schemas only suggest one: the version that first had a hook probably needed it. That is
-a guess. If the probe does not see the step, it becomes a warning, unless the hook is gone, or a new version arrives
-whose probe rules the step out.
+Release 0.4.0 records no upgrade steps. From its schemas a node can only guess one: the first version that had a hook
+probably needed it. If the probe does not see a guessed upgrade step, the result is normally just a warning. It is a gap
+only if the hook is gone, or if a new version arrives whose probe rules the upgrade step out.
 
-Only ``state check`` runs the hook on samples.
+A node never runs the hook on sample values. Only ``state check`` does.
 """
 
 from __future__ import annotations

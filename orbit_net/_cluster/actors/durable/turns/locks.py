@@ -1,7 +1,8 @@
 """The core of an actor's part in transactions: its lock, and which transaction runs, waits or gives up. No I/O.
 
-Deadlocks are prevented by wait-die: a transaction may wait for a younger one, and gives up soon if it waits for an
-older one. Its root then ends its turn and starts again, keeping its age, so it wins in the end.
+Deadlocks are prevented by wait-die. A transaction may wait for a younger one. If it has to wait for an older one, it
+soon aborts instead. The actor that started the aborted transaction, its *root*, then ends its turn and starts again.
+The transaction keeps its age, so it eventually is the oldest, and wins.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """One activation's cached record, and its loads and commits.
 
 The cache is *trusted* only after this activation has written the record. Until then, a commit of an earlier activation
-or of a transaction may still be on its way to the store, so each turn reads the record again. Such a commit is guarded
-by the version that it read, so it cannot succeed after our write. Activating and reading therefore write nothing.
+or of a transaction may still be on its way to the store, so each turn reads the record again. Such a late commit
+succeeds only if the record still has the version that it read, so it fails once this activation has written. Because of
+this rule, neither an activation nor a turn that only reads has to write anything.
 """
 
 from __future__ import annotations

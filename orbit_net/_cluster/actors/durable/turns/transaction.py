@@ -1,8 +1,9 @@
 """Transactions across actors: the writes that a call chain collects, and a participant's lock. No I/O.
 
-A participant runs its method on tentative state, and returns its write with the result. The root commits all writes in
-one atomic operation of the store, each guarded by the version that was read. Those guards alone make transactions
-serializable. The locks only prevent conflicts, so a lock may expire at any time.
+A participant runs its method on tentative state, and returns its write together with the result. The actor that started
+the transaction, its *root*, commits all writes in one atomic operation of the store. That operation fails if any record
+no longer has the version that was read. This check alone makes transactions serializable. The locks only prevent
+conflicts, so a lock may safely expire at any time.
 """
 
 from __future__ import annotations
