@@ -1,9 +1,12 @@
 """Computes actor fencing tokens that keep growing when etcd is restored from a backup or rebuilt. No I/O.
 
-A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so no clock
-is involved in the order of tokens while the directory lasts. A node that places or claims an actor also raises the
-offset, so that the *level* (offset plus current revision) follows the wall clock in microseconds. After a restore the
-level is behind the clock, and the next such update lifts it above every token that was issued before.
+A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so the order
+of tokens depends on no clock while the directory lasts.
+
+A restore sets the revision and the offset back. To survive that, a node also raises the offset when it takes ownership
+of an actor. It keeps the *level*, which is the offset plus the current revision, close to the wall clock in
+microseconds. After a restore the level is behind the clock, so the next update lifts it above every token that was
+issued before.
 """
 
 from __future__ import annotations

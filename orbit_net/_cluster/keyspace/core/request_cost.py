@@ -1,7 +1,8 @@
 """Estimates what a request would read, so that one that would stop the node is rejected before it runs.
 
-A range is read in one step, and a nested transaction of 60 kB can repeat it 3,600 times. If it also writes, every node
-applies it, and again after each restart. The check comes before the proposal, so it never changes how a log is applied.
+A range is read without yielding to the event loop, and a nested transaction of 60 kB can repeat that read 3,600 times.
+If the transaction also writes, every node applies it, and applies it again after each restart. The cost is checked
+before the request is proposed to Raft, so the check never changes how a log is applied.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """The rules of a node's ``directory.protected``, which keep clients of the key space from stopping the cluster.
 
 The node that receives a client's request checks it, and then forwards it to the leader in its own name. That node may
-be behind the leader, so a rule should not depend on the stored keys. Keys are recognized by their prefix. A node's
-lease has no key yet when it is granted, so it is recognized by its ID, which comes from a reserved range.
+be behind the leader, so a rule should not depend on the stored keys. A protected key is therefore recognized by its
+prefix. A node's lease has no key yet when it is granted, so a protected lease is recognized by its ID, which comes from
+a reserved range.
 """
 
 from __future__ import annotations
