@@ -1,15 +1,17 @@
 """Checks of the objects and functions that users implement: state machines, storages, resolvers and hooks.
 
-Calling an ``async def`` or a generator function runs none of its body and returns a true value. Where a plain function
-is needed, that looks like a write that succeeded, or like a hook that said yes. There are two lines of defence:
+Suppose that a user writes ``async def`` where a plain function is needed. Calling it runs none of its body, and returns
+a true value. That looks like a write that succeeded, or like a hook that approved. A generator function has the same
+effect. There are two lines of defence:
 
 - When the object is passed in, :func:`implements` and :func:`plain` reject what cannot work. A method that a program
   may never need, such as ``snapshot``, only gets a warning.
 - A wrapper or a lambda hides the kind of a function. So :func:`completed` and :func:`approves` check the result too,
   wherever data or access depends on it.
 
-The reverse cannot be rejected early, because a plain function may return an awaitable. It fails at the ``await``
-without doing harm, and :func:`check_awaitable` then names the function.
+The opposite error is a plain function where an async one is needed. It cannot be rejected early, because a plain
+function may return an awaitable. It fails at the ``await`` without doing harm, and :func:`check_awaitable` then names
+the function.
 """
 
 from __future__ import annotations

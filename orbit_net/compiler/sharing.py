@@ -1,8 +1,8 @@
 """Generates into a folder that has the output of other runs, without breaking that output.
 
 A proto package is one module, so two runs may need different parts of the same file. The header of each module names
-its protos. Those that the current run lacks are looked up like imports, and the module is generated from all of them.
-So every run writes the same text, and the folder needs no other state.
+its protos. If the current run lacks some of those protos, it looks them up like imports, and generates the module from
+all of them. So every run writes the same text, and the folder needs no other state.
 """
 
 from __future__ import annotations

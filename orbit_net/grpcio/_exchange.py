@@ -1,8 +1,9 @@
 """The progress of one native call, as both the blocking and the aio client present it.
 
 A grpcio call runs by itself once it is created, while a native one advances only when it is awaited. An
-:class:`Exchange` bridges the two: :meth:`Exchange.run` awaits the native call on the event loop and publishes each step
-in attributes that any thread may read. Messages are bytes here; serializers run in the application's thread or task.
+:class:`Exchange` bridges the two: :meth:`Exchange.run` awaits the native call on the event loop and publishes its
+progress in attributes that any thread may read. Messages are bytes here; serializers run in the application's thread or
+task.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The tracing of ``opentelemetry-instrument`` and of a node's ``telemetry.traces``.
 
 Its spans are those of :class:`Traces`, adjusted to OpenTelemetry's conventions for gRPC. Backends compute error rates
-and group operations by those conventions, and the user of an instrumentor has not chosen gRFC A72.
+and group operations by those conventions, and a user who enables tracing in this way has not asked for the conventions
+of gRFC A72.
 """
 
 from __future__ import annotations

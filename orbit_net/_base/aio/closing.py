@@ -3,9 +3,10 @@
 A close waits for the resource's work: its tasks, calls and actor turns. Code that runs as part of that work, such as a
 Shutdown method, would wait for itself. So the close runs in a task of its own, and such a caller stops waiting for it.
 
-Context variables tell which work a task descends from, but not whether that work awaits the task: ``asyncio.gather``
-and a forgotten ``asyncio.create_task`` look alike. So only the task that does the work is exempt. A descendant
-waits like any other task, and a grace period ends the cycle if there is one.
+A task that the work has started is a harder case. Context variables show which work a task descends from, but not
+whether that work awaits the task: ``asyncio.gather`` and a forgotten ``asyncio.create_task`` look alike. So only the
+task that does the work itself stops waiting. A descendant waits for the close like any other task. If the work also
+awaits that descendant, a grace period ends the deadlock.
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ Three kinds are fatal and propagate. :func:`escaping` is the one place that defi
 - KeyboardInterrupt and SystemExit, which :class:`TaskOwner` delivers to the program;
 - anything raised while no event loop runs, because the task is then being garbage-collected.
 
-A foreign cancellation is not fatal: asyncio also raises ``CancelledError`` on awaiting *another* task that was
-cancelled.
+A ``CancelledError`` that no enclosing scope has requested is not fatal. asyncio raises one, for example, when user code
+awaits *another* task that was cancelled.
 """
 
 from __future__ import annotations

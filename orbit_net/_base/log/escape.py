@@ -1,9 +1,11 @@
 """Cutting and escaping of untrusted text, for logs, errors, terminals and generated comments.
 
-A peer's text may be as long as a message, and escaping multiplies its size and takes seconds. So it is cut first. The
-code that writes an error or a log line need not remember that, because each place where text leaves the library cuts
-it: the log filter, ``str()`` of an ``OrbitError``, a call's trailers and a span's description. Only ``repr`` runs
-before those, so use :func:`quoted` or ``shown`` for a peer's value, and not ``{value!r:.80}``, which cuts afterwards.
+A peer's text may be as long as a message. Escaping all of it would multiply its size and take seconds, so the text is
+cut first. That happens wherever text leaves the library: in the log filter, in ``str()`` of an ``OrbitError``, in a
+call's trailers and in a span's description. So code that writes an error or a log line need not cut anything.
+
+The exception is ``repr``, which runs before any of those cuts. Format a peer's value with :func:`quoted` or ``shown``.
+Do not use ``{value!r:.80}``, which escapes the whole value and cuts it afterwards.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Call records: the low-overhead interface through which metrics and traces observe gRPC calls.
 
-An event object for each step would cost more than most steps. Instead, a subscriber is offered each call when it
-starts, may attach a :class:`CallObserver`, and reads the record at the end. :mod:`orbit_net._base.observe.call_events`
-builds events on top of this.
+An event object for each stage of a call would cost more than most of the stages themselves. Instead, a subscriber is
+offered each call when it starts, may attach a :class:`CallObserver`, and reads the record at the end.
+:mod:`orbit_net._base.observe.call_events` builds events on top of this.
 """
 
 from __future__ import annotations

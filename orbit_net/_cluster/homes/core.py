@@ -2,10 +2,10 @@
 
 *Founding.* Each node stores a *record*: the map from shard to home. A node without one proposes one shard per node in
 the ``[peers]`` section of its configuration. The proposal becomes the record once all peers have made the same one. A
-majority is not enough: an empty node cannot tell a new cluster from one whose only node with a record is down.
+majority is not enough, because the cluster may not be new: the only node that has its record may be down.
 
-*Changes.* Only a shard's new home changes its entry, after it has the state, and with a higher version. Nodes merge
-their records by keeping the highest version of each entry.
+*Changes.* When a shard moves, only its new home changes the shard's entry. It does so after it has received the state,
+and gives the entry a higher version. Nodes merge their records by keeping the highest version of each entry.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Hands durable actors to a node that joins or returns.
 
-A leased directory keeps an active actor where it is, so a rolling restart would leave the last node empty. Here a node
-deactivates the actors that rendezvous hashing gives to the new peer, and their next calls place them there. It does so
-once per registration of that peer, so actors cannot move back and forth. A peer that is unreachable or keeps crashing
-gets its share only when that is over.
+A leased directory keeps an active actor where it is, so a rolling restart would leave the last node empty. So when a
+peer joins, each node deactivates the actors that rendezvous hashing assigns to that peer, and their next calls place
+them there. A node does this once per registration of that peer, so actors cannot move back and forth. A peer that is
+unreachable or keeps crashing gets its share only after it has recovered.
 """
 
 from __future__ import annotations

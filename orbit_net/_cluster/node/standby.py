@@ -1,7 +1,8 @@
 """Stands in for two-phase commit until a node uses it, so that other nodes never import it.
 
-Every node serves its methods and locks its logs from the start. :class:`Standby` does both, and loads the feature when
-the program or a request first needs it, or at the start if the logs have any content.
+From its start, every node must serve the RPCs of two-phase commit and lock the logs. :class:`Standby` does both without
+the feature's code. It loads the feature when the program or a request first needs it. If the logs have any content, it
+loads the feature when the node starts.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The services that a node provides to the guard of its state store, including the withdrawal of durable actor types.
 
-A node *withdraws* a type by declining its activations as a full node does, removing it from its entry in the directory,
-and deactivating its actors. Ownership thus moves as after any deactivation, and the peers need no new protocol.
+To *withdraw* a type, a node does three things. It declines to activate actors of that type, as a full node does. It
+removes the type from its entry in the directory. And it deactivates the type's actors. Their ownership then moves as
+after any deactivation, so the peers need no new protocol.
 """
 
 from __future__ import annotations

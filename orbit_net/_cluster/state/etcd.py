@@ -5,10 +5,11 @@
 <prefix>/<namespace>:state/actors/<ID>           {"fence":"<19 digits>","due":<number or null>,"record":<data>}
 <prefix>/<namespace>:state/due/<19 digits>/<ID>  empty: the reminder index
 
-The keys are beside those of the actor directory and not among them, because every node watches those. A record's
-version is its ``mod_revision``. The fencing token starts the value and has a fixed width, so that etcd can compare it.
-The history of ``written`` shows which batch made a revision. Its put also applies etcd's quota, which ignores nested
-puts.
+These keys are outside the prefix of the actor directory, because every node watches that prefix. A record's version is
+its ``mod_revision``. The fencing token comes first in the value and has a fixed width, so that etcd can compare it.
+
+Each batch also writes the key ``written``, for two reasons. The history of that key shows which batch made a revision.
+And its put makes etcd check the storage quota, which etcd does not do for nested puts.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
     {"format":1,"id":"5f0c…","generation":7,"replaces":{"93ab…":4},"incomplete":false}
 
-The record is never copied. A copy gets an ID of its own, so that nodes can distinguish it from the outdated original.
+When a store is copied, this record is left out. The new store gets an ID of its own, so that nodes can distinguish it
+from the outdated original.
 """
 
 from __future__ import annotations

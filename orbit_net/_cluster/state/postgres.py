@@ -2,7 +2,8 @@
 
 The table ``orbit_actors`` has the records of all namespaces, and ``orbit_format`` has one row with the format.
 
-Behind a pooler no setting, prepared statement or lock outlasts its transaction, so each may run on another connection.
+Behind a connection pooler, each transaction may run on a different connection. So in that case no setting, prepared
+statement or lock is kept beyond its transaction.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
 """Terminates the server processes of closed connections, so that they do not add up beyond the size of the pool.
 
-A backend outlives its connection if the link drops packets, or while it waits for a synchronous standby: no timeout
-ends that wait, and it does not watch its socket. Behind a pooler its process ID is unknown, so each transaction holds a
-shared advisory lock that names its connection. Without a pooler the session holds it too, which covers idle backends.
+PostgreSQL has one server process, a *backend*, for each connection. A backend can outlive its connection if the network
+drops packets. It also does while it waits for a synchronous standby: no timeout ends that wait, and the backend does
+not watch its socket meanwhile.
+
+Behind a pooler, a client does not know the process ID of its backend. So each transaction holds a shared advisory lock
+that names its connection, and the backend is found by that lock. Without a pooler the session holds the lock too, so
+that idle backends are found as well.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Determines which rows of a PostgreSQL primary its synchronous standby certainly has. No I/O.
 
-A commit becomes visible without the standby's confirmation if its wait is cancelled, its backend is terminated, or the
-primary restarts. Nothing in its rows shows that, and a failover loses them. But the WAL is replicated in order, so a
-confirmed commit also confirms every transaction that its snapshot saw as finished. A row's ``xmin`` is the transaction
-that wrote it.
+A commit normally becomes visible only after the standby has confirmed it. But it becomes visible without that if its
+wait is cancelled, its backend is terminated, or the primary restarts. Its rows then look like any others, and a
+failover would lose them.
+
+The WAL is replicated in order. So a confirmed commit also confirms every transaction that its snapshot saw as finished.
+A row is safe if its ``xmin``, the ID of the transaction that wrote it, is among those.
 
 Transaction IDs are compared only within one run of a server: after a restore or a failover they may be used again.
 """

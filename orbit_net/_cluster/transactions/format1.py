@@ -1,7 +1,8 @@
 """Reads transaction logs in the first on-disk format (format 1, SQLite databases), to migrate them.
 
-Transaction IDs of format 1 have no log ID and no number. They keep 0 for both, so they are ordered by their creation
-time as before, and their coordinator still presumes that one without a decision is aborted.
+Transaction IDs of format 1 have no log ID and no number, so the migration sets both to 0. Such IDs are then ordered by
+their creation time, as they were in format 1. Their coordinator still presumes that a transaction without a decision is
+aborted.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@
 The running checksum covers the content and is seeded by the previous batch's, so a batch is valid only in its original
 position.
 
-After a crash, an unsynced write can be truncated, or have sectors of zeros, since a file's size can be durable before
-its content. Anything else is corruption. To keep the two distinct, the content is masked so that it has no long runs of
-zeros: no complete batch contains a sector that is all zeros or one bit flip away from that.
+After a crash, an unsynced write can be truncated. It can also have sectors of zeros, since a file's size can be durable
+before its content. Any other damage is corruption. Valid data must therefore never look like a sector of zeros, so the
+content is masked. No complete batch contains a sector that is all zeros, or one bit flip away from that.
 """
 
 from __future__ import annotations

@@ -6,9 +6,10 @@ wait until its deadline.
 
 The stub's class is not patched, since a fork may have changed it. Instead, the task itself is the evidence. The stub
 does not yield between creating the task and starting to iterate, and it cancels the task when the iteration fails. So
-a sender that has neither started nor been cancelled belongs to the call whose iteration is starting.
+if a call's iteration starts while such a task has neither started nor been cancelled, the task belongs to that call.
 
-That depends on the name of the stub's method. A fork that has renamed it still gets a warning when a channel opens.
+The task is recognised by the name ``_send_messages``. A fork that has renamed it still gets a warning when a channel
+opens.
 """
 
 from __future__ import annotations

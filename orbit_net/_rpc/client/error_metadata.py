@@ -1,7 +1,8 @@
 """The metadata of a Connect error.
 
-Connect's servers send an error's metadata as plain headers, which nothing distinguishes from those of a gateway. A
-program that looks one up knows its name. One that iterates, to forward or log the metadata, must not get them.
+Connect's servers send an error's metadata as plain headers, which look the same as the headers that a gateway adds. So
+a lookup by name also searches the headers: a program that knows the name wants that value. Iteration leaves the headers
+out, because a program that forwards or logs all metadata must not get those of a gateway.
 """
 
 from __future__ import annotations

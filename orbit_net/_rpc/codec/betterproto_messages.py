@@ -4,8 +4,8 @@ The compiled encoders are strict, and betterproto2 is not: it skips ``None`` in 
 oneof, and checks few types and ranges. So a message that a compiled encoder has rejected is serialized by its own class
 instead, unless that class is one of ours. Valid messages never get here.
 
-JSON is derived from the bytes in these cases. The libraries' own JSON of such a message means something else, or is
-invalid: ``None`` in an int64 field becomes ``"None"``.
+The JSON of such a message is derived from its serialized bytes. The libraries' own JSON would mean something else, or
+be invalid: ``None`` in an int64 field becomes ``"None"``.
 """
 
 from __future__ import annotations

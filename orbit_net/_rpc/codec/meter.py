@@ -1,9 +1,11 @@
 """Lets a caller count the work of one decoding, and interrupt it. Decoders report to the meter, if one is set.
 
-Work is counted in *units*: about one field, which takes a quarter of a microsecond and 64 bytes of memory. So the
-count bounds a step even while the clock is virtual, and estimates the message's size. :mod:`orbit_net._rpc.reading`
-sets the meter, and only for large messages.
-Without one, every function here does nothing.
+Work is counted in *units*. A unit is about one field, which takes a quarter of a microsecond and 64 bytes of memory. So
+the count estimates the decoded message's size. It also limits the length of a step without a clock, which matters in
+virtual time.
+
+:mod:`orbit_net._rpc.reading` sets the meter, and only for large messages. Without a meter, every function here does
+nothing.
 """
 
 from __future__ import annotations

@@ -12,13 +12,14 @@ The idea
 --------
 
 Measure the link, and grant only what fills it. While bulk data arrives, one PING is in flight. The time until its
-acknowledgement, with the bytes that arrive meanwhile, is a *probe*, from which :mod:`.bdp` estimates the BDP. A PING is
-sent only for DATA that followed the previous acknowledgement. The peer has then reset its ping strikes (gRFC A8).
+acknowledgement, with the bytes that arrive meanwhile, is a *probe*, from which :mod:`.bdp` estimates the BDP. The next
+PING is sent only after DATA has followed the previous acknowledgement. A peer resets its count of early PINGs when it
+sends DATA, so it never takes these PINGs for abuse (gRFC A8).
 
 The estimate is divided among the streams of a probe, and is applied in three ways:
 
-- A stream's window grows when the window, and not the reader, is the limit. The evidence is that the reader has
-  consumed bulk data within the probe of its arrival, and waits for more (``_on_starved``).
+- A stream's window grows when the window, and not the reader, is the limit. That is the case if the reader has consumed
+  bulk data during the same probe in which the data arrived, and waits for more (``_on_starved``).
 - An awaited large message gets its credit piece by piece, so that it does not fill the bottleneck's queue (``_pace``).
 - After a transfer, SETTINGS raise the initial window, which saves the next transfer a round trip (``end_transfer``).
 
@@ -26,8 +27,9 @@ On the link above, a client reads a stream of small messages. The first 32 KiB s
 256 KiB and waits, so its window grows towards the estimate. A second stream whose reader has stopped never waits, and
 keeps its 256 KiB.
 
-A reader may stop at any time, so what streams can buffer beyond the configured window is bounded per connection:
-``_MAX_GRANTS`` for grown windows, and ``_MAX_SURPLUS`` plus the connection's window for the raised initial window.
+A reader may stop at any time, and leave its whole window buffered. So each connection limits the credit that its
+streams get beyond the configured window. Grown windows may add ``_MAX_GRANTS``. The raised initial window may add
+``_MAX_SURPLUS`` plus the connection's window.
 """
 
 from __future__ import annotations

@@ -6,9 +6,11 @@ queue frames, and :meth:`H2Connection.data_to_send` returns what may be written 
 :class:`~orbit_net._rpc.http2.events.StreamFailed` event. A caller's error raises
 :class:`~orbit_net.errors.LocalProtocolError` and changes nothing.
 
-A stream exists until it is closed on the wire *and* released by the driver. So the driver always finds the stream of an
-event, unread bytes count against the windows while they are buffered, and a server counts a reset stream until its
-handler has ended (CVE-2023-44487).
+A stream exists until it is closed on the wire *and* released by the driver. That has three effects:
+
+- The driver always finds the stream of an event.
+- Unread bytes count against the windows for as long as they are buffered.
+- A server counts a reset stream against its limit until the handler has ended (CVE-2023-44487).
 
 Source: RFC 9113; gRPC over HTTP/2. Push, priorities and upgrade are not supported.
 """

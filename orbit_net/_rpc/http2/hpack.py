@@ -1,8 +1,9 @@
 """HPACK (RFC 7541), with caches for the header lists that gRPC repeats.
 
-The constant part of a sent list is a :class:`HeaderTemplate` whose encoding is cached, and so are decoded blocks. Both
-caches are valid only while the dynamic table is unchanged. It rarely changes: variable fields (metadata, timeouts) are
-literals without indexing, and templates are indexed only while that evicts nothing (§2.3.2).
+The constant part of a sent list is a :class:`HeaderTemplate`, whose encoding is cached. A second cache holds the
+received blocks that have been decoded. Both caches are valid only while the dynamic table is unchanged. That table
+rarely changes. Variable fields (metadata, timeouts) are sent as literals without indexing, and a template is indexed
+only if that evicts nothing (§2.3.2).
 
 The encoder, the tables and the Huffman code are those of the ``hpack`` package. Its decoder is too slow, at 5 µs per
 field.

@@ -1,6 +1,6 @@
 """Progress updates: WINDOW_UPDATE frames that show the sender that a slow transfer is moving. Sans-IO.
 
-Flow control returns credit in large steps, and grants a large message its window in advance. Without these frames, a
+Flow control returns credit in large amounts, and grants a large message its window in advance. Without these frames, a
 sender on a slow link or with a slow reader would receive nothing for minutes, and its timers would end the transfer.
 """
 

@@ -4,8 +4,8 @@
         await Work(method(), pacer, name)
 
 While the loop is busy, a callback runs once in each of its passes. It renews the allowance, and wakes the tasks of the
-next round. It stops once the allowance is full and no work waits, so an idle loop has no task, timer or callback.
-Only while all waiting work is of booked methods does a task sleep in its place.
+next round. It stops once the allowance is full and no work waits, so an idle loop has no task, timer or callback. If
+all waiting calls belong to booked methods, the callback stops too, and a task sleeps until one of them may start.
 
 Every point in time comes from the loop's clock, which also holds the deadlines. The stopwatch only measures the length
 of steps and passes, because some loops update their clock just once per pass.

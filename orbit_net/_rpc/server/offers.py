@@ -1,6 +1,7 @@
 """The messages of ``send_nowait`` and ``broadcast`` that wait for a call's hooks, or for an earlier send.
 
-Hooks run later, and may change a message or ask whose call it is. So each gets its own copy, and the call's context.
+A hook runs after ``send_nowait`` or ``broadcast`` has returned. It may change the message, or look up the current call.
+So the hooks of each call get their own copy of the message, and run in that call's context.
 """
 
 from __future__ import annotations

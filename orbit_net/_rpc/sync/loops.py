@@ -1,7 +1,8 @@
 """The event loops of :mod:`orbit_net.sync` in this process: which one a caller uses, and their end at exit and fork.
 
-Nearly all calls use the main loop. Finalizers, however, run in whichever thread the collector interrupts, and that may
-be a thread for which the main loop waits, or its own. Their calls use a further loop.
+Nearly all calls use the main loop. The exception is a call from a finalizer, which runs in whichever thread the garbage
+collector interrupts. That may be the main loop's own thread, or a thread for which the main loop waits. A call from
+there would deadlock on the main loop, so it uses an additional loop.
 """
 
 from __future__ import annotations

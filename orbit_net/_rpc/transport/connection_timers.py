@@ -1,7 +1,7 @@
 """The timers of one connection: keepalive, idle time, maximum age, peer timeouts and shutdown.
 
-Only the end of a grace period stops a transfer that is moving. The other timers count from its last progress: what the
-peer sends, and what :class:`Delivery` sees of our own bytes.
+Only the end of a grace period stops a transfer that is making progress. All other timers count from the transfer's last
+progress. Progress means that the peer has sent something, or that :class:`Delivery` has seen our own bytes advance.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The progress of written bytes towards the peer, by which timers distinguish a slow link from a dead one.
 
-Linux and macOS report what TCP has acknowledged. Elsewhere, bytes count as delivered once the socket has taken them. Of
-a custom byte stream nothing is known.
+Linux and macOS report what TCP has acknowledged. Elsewhere, bytes count as delivered once the socket has taken them.
+For a custom byte stream, no progress can be observed.
 """
 
 from __future__ import annotations

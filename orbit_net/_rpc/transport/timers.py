@@ -1,7 +1,8 @@
 """The deadlines of many calls, kept in one heap and served by one task.
 
-A cancel scope per operation would cost more than a small call, and one held between two user calls would corrupt the
-scope stack. When a deadline expires, its target's ``expire()`` is called.
+A cancel scope for each operation would cost more than a small call. A single scope for the whole call would have to
+stay open while the program's code runs, and would corrupt the stack of scopes. When a deadline expires, its target's
+``expire()`` is called.
 """
 
 from __future__ import annotations

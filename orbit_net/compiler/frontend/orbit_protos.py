@@ -1,8 +1,8 @@
 """Finds Orbit's own ``.proto`` files, which are installed beside their classes in ``orbit_net.proto``.
 
-Other built-in imports are generated again in each output folder. These are not: the converters and the stubs of the
-cluster layer accept only the installed classes, so generated code refers to those. A file of the project, or one in a
-descriptor set, takes precedence and is generated like any other.
+Other built-in imports are generated again in each output folder. Orbit's files are not, because the converters and
+stubs of the cluster layer accept only the installed classes. Generated code refers to the installed classes instead. A
+file of the project, or one in a descriptor set, takes precedence and is generated like any other.
 """
 
 from __future__ import annotations

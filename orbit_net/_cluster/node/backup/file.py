@@ -1,8 +1,14 @@
 """The file format of a cluster backup.
 
-A file is the line ``orbit-net backup 1``, whose number is the format; ``StatePart`` messages, each after its length in
-four bytes, little-endian; a length of zero; and the SHA-256 of all that. Format 2 starts with records of durable
-actors, which an earlier version would skip; a backup without them has format 1.
+A file has these parts:
+
+1. The line ``orbit-net backup 1``, whose number is the format.
+2. ``StatePart`` messages. Each follows its length, in four bytes, little-endian.
+3. A length of zero.
+4. The SHA-256 of everything before it.
+
+A backup with records of durable actors has format 2, and starts with those records. The new number keeps an earlier
+release from reading the file and skipping them. A backup without such records has format 1.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """Guards a node's state store: actors reach it only while it is known to be the cluster's store.
 
-A *check* reads the store's identity and compares it with the node's record and the peers'. It also reads some
-*witnesses*: records whose version this node knows. A version never decreases, so a lower one proves a rollback.
+A *check* reads the store's identity and compares it with the identity that this node has recorded, and with those that
+its peers have. It also reads some *witnesses*: records whose version this node knows. A version never decreases, so a
+lower one proves a rollback.
 
-Checks run every second. A request waits for a new one if the last is old, or if a request has failed since. So the
-first request after a failover follows a check, while the last save before it is still a witness.
+Checks run every second. A request to the store waits for a new check if the last check is old, or if any request has
+failed since. So after a failover of the store, a check runs before the first request. The last save before the failover
+is then still a witness, and the check notices if that save was lost.
 """
 
 from __future__ import annotations

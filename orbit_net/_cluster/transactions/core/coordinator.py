@@ -3,7 +3,7 @@
 The protocol is presumed abort (Mohan, Lindsay and Obermarck, 1986). A transaction collects operations, sends Prepare to
 every participant, and commits if all vote yes. A commit decision is logged before it is sent, and stays in the log
 until all have acknowledged it. An abort is not logged: an unknown transaction counts as aborted, so a crash before the
-decision aborts it. Decisions are resent until they are acknowledged, logged ones also after a crash.
+decision aborts it. Every decision is resent until it is acknowledged. A logged decision is also resent after a crash.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Applies a transaction's operations to an actor's state, and detects an ``apply`` that forgot to return it.
 
-None is a valid state, with which a behaviour deletes an actor's data. It is also the result of a function without
-``return``. The evidence for the latter is that ``apply`` has changed its argument: that has no other purpose than to
-keep the change. Emptying the argument is the exception, since it may be part of a deletion, and leaves no data to lose.
+An ``apply`` that returns None may mean to delete the actor's data, since None is a valid state. It may also just lack
+its ``return``. If ``apply`` has changed its argument, the ``return`` is taken to be missing: nothing changes a state
+only to delete it. The exception is an ``apply`` that empties its argument. That may be part of a deletion, and leaves
+no data to lose.
 """
 
 from __future__ import annotations

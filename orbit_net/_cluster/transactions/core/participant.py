@@ -1,9 +1,10 @@
 """The two-phase commit participants of a node as a sans-IO state machine: messages and time in, records and messages
 out.
 
-A yes vote is logged, with the actor's state after a commit, before it is sent. The actor is then locked and the
-transaction in doubt until the decision arrives; without one, the participant queries the coordinator. A bounded history
-of commits detects delayed duplicates, and transactions older than that history are rejected.
+A participant logs a yes vote before it sends the vote, together with the state that the actor will have after a commit.
+Until the decision arrives, the actor is locked and the transaction is in doubt. If no decision arrives, the participant
+queries the coordinator. A bounded history of commits detects delayed duplicates, and transactions older than that
+history are rejected.
 """
 
 from __future__ import annotations

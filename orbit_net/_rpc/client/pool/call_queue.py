@@ -1,9 +1,11 @@
 """The FIFO queue of the calls that wait for a stream on any connection to one endpoint of a pool.
 
-While a member is connected, calls wait only here: the oldest gets the next free stream of any member, and further
-members are connected for the rest. While none is connected, each call is also *parked* in a member's own queue, so that
-it connects, fails or waits for ready as on a channel. A member reports a change before it serves its own queue, and its
-parked calls are taken back then.
+A *member* is one of the pool's connections to the endpoint. While any member is connected, calls wait only in this
+queue. The oldest call gets the next free stream of any member, and further members are connected for the other calls.
+
+While no member is connected, each call is also *parked* in one member's own queue. There it starts a connection, fails,
+or waits for ready, as it would on a channel. When a member's state changes, the member reports that before it serves
+its own queue, and this queue then takes the parked calls back.
 """
 
 from __future__ import annotations

@@ -5,8 +5,9 @@
     first attempt ──delay──▶ second ──delay──▶ third …      a non-fatal failure starts the next one immediately
           └───────────────────┴──────────────────┴──▶ the first response or fatal failure wins; the rest are cancelled
 
-Attempts have no tasks. The channel's timer starts them. When something arrives for one, the connection's reader only
-wakes the task that waits on the call, or else the timer task. That task reviews all attempts and decides.
+Attempts have no tasks of their own, and the channel's timer starts them. When input arrives for an attempt, the
+connection's reader only wakes another task: the one that waits on the call, or the timer task if none does. The woken
+task reviews all attempts, and decides how the call continues.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The web protocols over a bounded pool of HTTP/1.1 connections (RFC 9112).
 
-h11 parses the responses. As in the server, the other direction bypasses it: the headers are already validated, and
-doing that again would cost more than the rest of the call. A reader and a writer task own each byte stream.
+h11 parses the responses. Requests are written without h11, as the server's responses are: their headers are already
+validated, and validating them again would cost more than the rest of the call. A reader and a writer task own each byte
+stream.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Lets ``dataclasses.replace`` switch a oneof to another member.
 
-``replace`` calls the class with the changes first and then the old values, and in a constructor the last member wins.
-It calls no hook, and libraries such as msgspec need ``__dataclass_fields__`` to be a plain ``dict``. So only its frame
-shows a constructor which member is the new one.
+Suppose that ``card`` and ``cash`` are members of one oneof, and ``card`` is set. ``replace(payment, cash=...)`` calls
+the class with the new ``cash`` first, and then the old ``card``. In a constructor the last member wins, so the change
+would be lost.
+
+``replace`` calls no hook. Nor can ``__dataclass_fields__`` be made to intercept it, because libraries such as msgspec
+need a plain ``dict`` there. So the constructor inspects the stack frame of ``replace`` to find out which member is new.
 """
 
 from __future__ import annotations

@@ -3,9 +3,9 @@
 In that code, ``row`` has the row's bytes, ``at`` is the position of the next tag, and ``tag`` is that tag's first byte.
 ``cost`` adds up the blocks that the general decoder would take. Any exception makes the row a miss.
 
-Lengths are not checked against the end of their message. The position only grows, so one comparison after the last
-field finds every overrun, and also every field that was not read. ``row`` has one byte more than the row, so reading
-the next tag needs no check either.
+The code does not check each length against the end of its message. The position only grows, so a single comparison
+after the last field is enough: a position beyond the end is an overrun, and one before the end means an unread field.
+``row`` has one extra byte after the row's own, so reading the next tag needs no check either.
 """
 
 from __future__ import annotations

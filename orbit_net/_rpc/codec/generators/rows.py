@@ -25,9 +25,9 @@ An example
 
 A list has 1,000 rows, and row 501 has a field that the class does not know.
 
-1. The loop decodes rows 1 to 500, and returns the position of row 501.
+1. The general decoder reads row 1, and calls the loop. The loop decodes rows 2 to 500, and stops before row 501.
 2. The general decoder reads row 501, and keeps its unknown field.
-3. The loop is called again, and decodes the remaining rows.
+3. The loop is called again, and continues with row 502.
 
 If every row had that field, each call of the loop would be wasted. So after a call that decodes fewer than 4 rows, the
 general decoder reads about 32 rows before it calls the loop again.

@@ -1,7 +1,7 @@
 """Generates the encoder and decoder of a pure-Python google.protobuf class, from the parts of our own generators.
 
 Both leave a message's private attributes exactly as protobuf's own code does, because later mutations depend on them.
-They pass extensions and groups to protobuf, and raise ``Broken`` for what is rarer still.
+They pass extensions and groups to protobuf, and raise ``Broken`` for rarer cases that they do not handle.
 """
 
 from __future__ import annotations

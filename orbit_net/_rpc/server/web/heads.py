@@ -5,12 +5,12 @@ because real ones differ: in a trace ID, a request ID, a signature or a cookie.
 
 So each head is parsed from its own bytes, and no request can get another's header. The parser accepts only the *plain*
 form that nearly all clients write, for which there is one interpretation: lines of printable ASCII that end in CRLF,
-``name: value``, one ``host``, and at most one ``content-length``. It rejects nothing. Any other head goes to h11 and to
-the connection's checks against request smuggling.
+``name: value``, one ``host``, and at most one ``content-length``. The parser never rejects a head: one in any other
+form goes to h11 and to the connection's checks against request smuggling.
 
-The dispatcher's decision (the *plan*) is cached with the headers that the dispatcher has looked up for it, including
-absent ones. It is reused for a request with the same request line and the same values of those. No list says which
-headers may vary: all do that the decision has not read.
+Only the dispatcher's decision, the *plan*, is cached. The cache records which headers the dispatcher has looked up to
+make the plan, including those that were absent. A later request reuses the plan if it has the same request line, and
+the same values for those headers. Every other header may differ, so no list of variable headers is needed.
 """
 
 from __future__ import annotations
