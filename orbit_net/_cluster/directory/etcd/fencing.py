@@ -3,10 +3,9 @@
 A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so the order
 of tokens depends on no clock while the directory lasts.
 
-A restore sets the revision and the offset back. To survive that, a node also raises the offset when it takes ownership
-of an actor. It keeps the *level*, which is the offset plus the current revision, close to the wall clock in
-microseconds. After a restore the level is behind the clock, so the next update lifts it above every token that was
-issued before.
+A restore sets the revision and the offset back. To survive that, a node also raises the offset when it places or claims
+an actor. It keeps the *level*, which is the offset plus the current revision, close to the wall clock in microseconds.
+After a restore the level is behind the clock, so the next update lifts it above every token that was issued before.
 """
 
 from __future__ import annotations
