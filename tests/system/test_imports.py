@@ -107,8 +107,9 @@ def test_grpcio_client_imports_no_server_and_aio_only_on_access():
 
 @pytest.mark.slow
 def test_importing_a_node_loads_no_optional_dependency():
-    loaded = loaded_by("from orbit_net.node import NodeConfig, OrbitNode; import orbit_net._tools.cli.node.program")
-    assert among(loaded, ["typer", "rich", "orbit_net._tools", "prometheus_client", "trio"]) == []
+    optional = ["typer", "rich", "prometheus_client", "trio"]
+    assert among(loaded_by("from orbit_net.node import NodeConfig, OrbitNode"), [*optional, "orbit_net._tools"]) == []
+    assert among(loaded_by("import orbit_net._tools.cli.node.program"), optional) == []
 
 
 def test_modules_listed_as_lazily_loaded_exist():
