@@ -174,7 +174,7 @@ class History:
 
     def _by_entry(self, schema: ActorSchema) -> list[list[Finding]]:
         """Return the findings against each entry."""
-        comparison = _Comparison(self, schema)
+        comparison = _HistoryRules(self, schema)
         return [comparison.against(index) for index in range(len(self.entries))]
 
     def approving(self, code: str) -> History:
@@ -270,7 +270,7 @@ class History:
         return {"steps": steps} if steps else {}
 
 
-class _Comparison:
+class _HistoryRules:
     """Compares a new schema with all entries of a history.
 
     :func:`compare` sees only two schemas, but some rules need the order of deployments. With the entries ``{a}`` and

@@ -1,4 +1,8 @@
-"""Compares two schemas: what becomes of the values that one has stored when the other reads them. No I/O."""
+"""Compares two schemas: what becomes of the values that one has stored when the other reads them. No I/O.
+
+Three rules in :data:`RULES` depend on the order of several deployments: "replaced", "restored" and "reused". Their
+findings are made in :mod:`.history`.
+"""
 
 from __future__ import annotations
 
@@ -126,7 +130,8 @@ class Finding(NamedTuple):
     Attributes:
         rule: A key of :data:`RULES`.
         path: The value concerned, such as ``state.lines[].price`` or ``pay(amount)``.
-        example: What happens to a stored value.
+        example: What happens to a stored value. Do not reword one: the first three fields are hashed into the codes of
+            ``state accept``, and into the stored acceptances. A change would make an accepted finding stop a node.
         method: The method, if it concerns only the arguments of reminders.
         field: For an added field, its old class and its name; for a removed one, its new class and its name.
         target: For a renamed field, its new path.
@@ -170,7 +175,8 @@ def compare(old: ActorSchema, new: ActorSchema) -> list[Finding]:
         found.append(Finding("newer", "state", f"each actor that was saved with version {old['version']} fails"))
     else:
         found += compare_types(old, new, old["state"], new["state"], "state")
-        if old["version"] < new["version"] and "hook" in new:
+        lacks_hook = "hook" in new  # the key exists only as "hook": false
+        if old["version"] < new["version"] and lacks_hook:
             found = [one._replace(rule="hook", is_alike=False) if one.verdict is _ERROR else one for one in found]
         elif old["version"] < new["version"]:
             found = [one._replace(rule="trusted", is_alike=False) for one in found if one.verdict is _ERROR]

@@ -15,7 +15,7 @@ import pytest
 from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.schema.history import MAX_BYTES, MAX_SCHEMAS, History
 from orbit_net._cluster.actors.durable.schema.rules import RULES, compare
-from orbit_net._cluster.actors.durable.schema.schemas import schema_of
+from orbit_net._cluster.actors.durable.schema.schemas import digest, schema_of
 from orbit_net.actors import Actor, stored_as
 from support import stored_actors
 from support.everything.everything.v1 import Everything
@@ -150,6 +150,20 @@ def test_change_of_a_type_matches_its_rules(old, new, expected):
         actor_schema(make_dataclass("State", [("value", list[one], field(default_factory=list))])) for one in (old, new)
     )
     assert rules(old, new) == expected.split()
+
+
+@pytest.mark.slow
+def test_findings_have_the_keys_that_stores_and_operators_already_hold():
+    """The rule, the path and the example of a finding are hashed into its stored acceptance. These are 0.5.0's."""
+
+    def holding(kind):
+        return actor_schema(make_dataclass("State", [("value", list[kind], field(default_factory=list))]))
+
+    found = [one for old, new, _ in CASES for one in compare(holding(old), holding(new))]
+    first, second, third = (schema(data(**{key: [int] for key in names})) for names in ("ab", "a", "abc"))
+    history = History().starting(first).starting(second)
+    found += history.findings(third) + history.findings(first)
+    assert digest([one[:3] for one in found]) == "d85fb4f1f915"
 
 
 def test_reference_shows_exactly_the_rules():
