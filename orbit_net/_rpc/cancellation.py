@@ -1,4 +1,7 @@
-"""Cancels a handler or a request iterator as asyncio programs expect: once, so that its cleanup can await.
+"""Cancels a user's coroutine as asyncio programs expect: once, so that its cleanup can await.
+
+This text speaks of a server's handler. The same class cancels a server's background tasks, and a client's iterator of
+request messages.
 
 The problem
 -----------
@@ -28,7 +31,7 @@ is on its way, ``inner`` becomes a shield, and later awaits no longer see ``oute
 ``inner`` is cancelled too, and then every await fails.
 
 To change the shield at the right moments, :class:`Cancellation` puts itself between the task and the handler's
-coroutine. It thus runs before and after each step, which is the code between two awaits.
+coroutine. It thus runs before and after each *step*, which is the handler's code from one await to the next.
 
 States
 ------
@@ -36,11 +39,15 @@ States
 ========= =========================================== ============== ===================== ================
 State     Meaning                                     ``_delivered`` ``_is_first_step``    ``inner.shield``
 ========= =========================================== ============== ===================== ================
-pending   anyio cannot cancel the handler yet         false          until it has resumed  mostly off
+pending   anyio cannot cancel the handler yet         false          until it has resumed  off, see below
 requested anyio has called ``Task.cancel()``          true           true                  on
 delivered the handler has its exception; cleanup runs true           false                 on
 expired   the cleanup has taken too long              true           false                 irrelevant
 ========= =========================================== ============== ===================== ================
+
+``_delivered`` means that nothing remains to be done to deliver the exception, so it is already true in *requested*. In
+*pending*, the shield is raised for only one step, in one case: a scope of the handler itself was cancelled just before
+the call was, and that scope must get to catch its own exception. The transitions are:
 
 ========= ================================================================= ==========
 From      Event                                                             To
@@ -48,8 +55,8 @@ From      Event                                                             To
 (start)   the handler waits, outside any shield of its own                  requested
 (start)   it is in a shield of its own, or is about to resume anyway        pending
 requested the task throws the CancelledError                                delivered
-pending   a step ends where only ``outer`` is cancelled: ``Task.cancel()``  delivered
-pending   a step ends in a shield, or in a cancelled scope, of the handler  pending
+pending   the handler awaits outside its own shields: ``Task.cancel()``     delivered
+pending   it awaits inside a shield or a cancelled scope of its own         pending
 pending   the task throws a CancelledError that names ``outer``             delivered
 any       the cleanup timeout                                               expired
 ========= ================================================================= ==========

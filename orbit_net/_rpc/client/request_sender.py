@@ -168,7 +168,7 @@ class RequestSender:
 
     def _interrupt(self) -> None:
         if self._in_anext and self._running is not None:
-            self._cancellation = Cancellation(self._running, self._outer, self._scope, _GRACE, int)
+            self._cancellation = Cancellation(self._running, self._outer, self._scope, _GRACE, lambda: None)
         elif self._in_anext:
             self._scope.cancel()
         elif not self._done.is_set():

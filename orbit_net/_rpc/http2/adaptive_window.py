@@ -27,9 +27,12 @@ On the link above, a client reads a stream of small messages. The first 32 KiB s
 256 KiB and waits, so its window grows towards the estimate. A second stream whose reader has stopped never waits, and
 keeps its 256 KiB.
 
-A reader may stop at any time, and leave its whole window buffered. So each connection limits the credit that its
-streams get beyond the configured window. Grown windows may add ``_MAX_GRANTS``. The raised initial window may add
-``_MAX_SURPLUS`` plus the connection's window.
+A reader may stop at any time, and we must then buffer all the credit that its stream has. So each connection has two
+limits. The growth of all windows together is at most ``_MAX_GRANTS``, and one stream gets at most a quarter of what is
+left of that. A raised initial window is lowered again once it has let ``_MAX_SURPLUS`` of unread bytes pile up.
+
+The estimate has two sizes. ``link.tight`` just fills the link, and is used when streams share it. ``link.ample`` is
+twice that, for a stream that is alone and so can delay no other call.
 """
 
 from __future__ import annotations
@@ -67,8 +70,8 @@ _MAX_GROWTH: Final = 16
 """A window's limit as a multiple of what its stream has received, since a stream that falls idle keeps its credit."""
 _MAX_SURPLUS: Final = MAX_ADAPTIVE_WINDOW // 2
 """Unread bytes beyond the configured windows at which a raised initial window is lowered again."""
-_GRANT_SHARE: Final = 4
-"""A stream gets this fraction, a quarter, of what is left of ``_MAX_GRANTS``, so that later streams can grow too."""
+_GRANT_DIVISOR: Final = 4
+"""A stream gets at most a quarter of what is left of ``_MAX_GRANTS``, so that later streams can grow too."""
 _MIN_RAISE: Final = 9 / 8
 """The factor by which the initial window must grow to be worth a SETTINGS frame."""
 
@@ -179,7 +182,7 @@ class AdaptiveFlowControl(FlowControl):
             return False
         window, granted = stream.receive_window, self._grants.pop(stream.id, 0)
         ungranted = _MAX_GRANTS - sum(self._grants.values())
-        extra = min(size - self.stream_window, ungranted // _GRANT_SHARE)
+        extra = min(size - self.stream_window, ungranted // _GRANT_DIVISOR)
         increment = window.adjust(self.stream_window + extra)
         # Credit cannot be withdrawn: a window that shrinks counts in full until the reader has repaid it.
         if (granted := max(extra, min(granted, extra + window.lent))) > 0:

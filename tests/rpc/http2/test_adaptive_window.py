@@ -4,12 +4,16 @@ import pickle
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import anyio
 import pytest
 
 from orbit_net._cluster.node.parts import server_settings as node_settings
-from orbit_net._rpc.http2 import H2Connection
+from orbit_net._rpc.http2 import H2Connection, WireSettings
+from orbit_net._rpc.http2.adaptive_window import AdaptiveFlowControl
+from orbit_net._rpc.http2.receive_window import ReceiveWindow
 from orbit_net.client import ChannelSettings, TransportConfig
 from orbit_net.grpcio._options import _Options, _settings
 from orbit_net.grpcio._server_core import settings_of
@@ -231,3 +235,14 @@ def test_peer_that_ignores_a_lowered_initial_window_has_its_streams_reset():
     resets = raw.resets(wire.data_to_send())
     assert resets[0][0] > 15  # what may have been in flight is accepted
     assert resets[-1] == (33, raw.FLOW_CONTROL_ERROR)
+
+
+def test_each_stream_grows_by_at_most_a_quarter_of_what_is_left_so_that_later_ones_can_too():
+    flow = AdaptiveFlowControl(WireSettings(), {}, Mock())
+    grown = []
+    for stream_id in (1, 3, 5):
+        window = ReceiveWindow(flow.stream_window)
+        stream = SimpleNamespace(id=stream_id, receive_phase=None, released=False, receive_window=window)
+        flow._resize(stream, flow.stream_window + 15 * 2**20)
+        grown.append((window.size - flow.stream_window) / 2**20)
+    assert grown == [15, (64 - 15) / 4, (64 - 15 - 12.25) / 4]
