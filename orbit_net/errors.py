@@ -41,8 +41,9 @@
     │  └─ TransactionRefused           an invalid request, rejected with a reason
     └─ InternalError                   a bug in orbit_net
 
-``retryable`` is true if the same operation may succeed later. For an ``RpcError`` it follows only the status, so it is
-also true for a message above a size limit (RESOURCE_EXHAUSTED), which a retry does not cure.
+``retryable`` is true if the same operation may succeed later. For an ``RpcError``, it depends only on the status code.
+So it is also true for a message above a size limit (RESOURCE_EXHAUSTED), although a retry of that call would fail
+again.
 
 Exceptions of anyio, ssl and the operating system never escape the package: they are the ``__cause__`` of one of these.
 """

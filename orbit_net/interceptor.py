@@ -14,8 +14,9 @@ On a client, ``call`` is an :class:`~orbit_net.client.OutgoingCall` and ``next``
 request headers are queued, and raises if there is no connection. The chain cannot wrap the rest of the call, because no
 cancel scope may be held between the user's operations on it (PEP 789).
 
-Hooks observe the rest: ``on_send`` and ``on_receive`` see each message and may replace it, and ``on_end`` gets the
-status, once. Sent messages pass the hooks in registration order; received messages and the status in reverse.
+To observe a call after it has opened, an interceptor registers hooks: ``on_send`` and ``on_receive`` see each message
+and may replace it, and ``on_end`` gets the status, once. Sent messages pass the hooks in registration order; received
+messages and the status pass them in reverse order.
 """
 
 from orbit_net._rpc.interceptor import Call, Hooked, Hooks, Interceptor, compose

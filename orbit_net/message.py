@@ -25,10 +25,13 @@ Generated code imports this module, so its names and arguments never change. A g
 
 Code of earlier releases has ``@dataclass(eq=False, repr=False)`` and ``_pb.field`` instead.
 
-The classes of enum and message fields are read from the annotations, as betterproto2 reads them. The well-known types
-declare their fields like any other message and inherit their methods: ``Any``, ``Timestamp`` and ``Duration`` from the
-bases named after them, the nine wrappers from ``WrapperBase[T]``, and ``Struct``, ``Value``, ``ListValue`` and
-``FieldMask`` from ``WellKnownBase``.
+The class of an enum or message field is read from the field's annotation, as betterproto2 does.
+
+The well-known types declare their fields like any other message, and inherit their special methods from a base class:
+
+- ``Any``, ``Timestamp`` and ``Duration`` from the bases named after them;
+- the nine wrappers from ``WrapperBase[T]``;
+- ``Struct``, ``Value``, ``ListValue`` and ``FieldMask`` from ``WellKnownBase``.
 """
 
 from __future__ import annotations

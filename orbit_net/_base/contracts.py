@@ -1,13 +1,13 @@
 """Checks of the objects and functions that users implement: state machines, storages, resolvers and hooks.
 
-Suppose that a user writes ``async def`` where a plain function is needed. Calling it runs none of its body, and returns
-a true value. That looks like a write that succeeded, or like a hook that approved. A generator function has the same
-effect. There are two lines of defence:
+Suppose that a user writes ``async def`` where a plain function is needed. Calling the function runs none of its body,
+and returns a coroutine object, which is truthy. To the library that looks like a write that succeeded, or like a hook
+that approved. A generator function has the same effect. There are two lines of defence:
 
 - When the object is passed in, :func:`implements` and :func:`plain` reject what cannot work. A method that a program
   may never need, such as ``snapshot``, only gets a warning.
-- A wrapper or a lambda hides the kind of a function. So :func:`completed` and :func:`approves` check the result too,
-  wherever data or access depends on it.
+- A wrapper or a lambda hides whether the function behind it is async. So :func:`completed` and :func:`approves` also
+  check the value that a call returns, wherever stored data or an access decision depends on the call.
 
 The opposite error is a plain function where an async one is needed. It cannot be rejected early, because a plain
 function may return an awaitable. It fails at the ``await`` without doing harm, and :func:`check_awaitable` then names

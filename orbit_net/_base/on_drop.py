@@ -1,4 +1,8 @@
-"""A finalizer that can be removed. Python discards the exception of a signal handler that interrupts a finalizer."""
+"""A finalizer that can be removed once it is no longer needed.
+
+If a signal handler raises an exception while a finalizer runs, Python discards that exception. Removing a finalizer
+avoids this risk, because no code then runs when its object is collected.
+"""
 
 from __future__ import annotations
 

@@ -10,8 +10,8 @@ The idea
 --------
 
 Every connection of the cluster layer is closed when its peer goes silent. The next use then resolves the name and
-connects again. The times are ``keep_alive_interval``, ``keep_alive_timeout`` and ``tcp_keepalive`` of a
-``TransportConfig``. A peer is silent in each of these cases:
+connects again. The *interval* and the *timeout* below are ``keep_alive_interval`` and ``keep_alive_timeout`` of a
+``TransportConfig``, and its ``tcp_keepalive`` configures TCP's probes. A peer is silent in each of these cases:
 
 - Data is in flight, and the peer's host acknowledges none of it for the timeout (TCP_USER_TIMEOUT, on Linux).
 - Nothing arrives for the interval, so a PING is sent, and then nothing arrives for the timeout.
@@ -20,8 +20,9 @@ connects again. The times are ``keep_alive_interval``, ``keep_alive_timeout`` an
 A transfer that advances is never silent.
 
 PINGs must not be too frequent. A server counts the PINGs that come too early, and ends the connection at the third
-(gRFC A8). It resets that count whenever it sends data. So the first PING after data follows the configured interval,
-however short that is. Further PINGs keep the distance that the peer requires by default, plus a margin.
+(gRFC A8). The server resets that count whenever it sends data. So the first PING after received data is safe, and is
+sent after the configured interval, however short that is. Further PINGs are spaced by at least the time that the peer
+requires by default, plus a margin.
 
 An example
 ----------

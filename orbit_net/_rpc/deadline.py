@@ -1,6 +1,6 @@
 """Propagates a server call's deadline to the calls that its handler makes.
 
-Also has a wrapper that runs callbacks whenever a coroutine resumes and suspends.
+This module also has a wrapper that runs callbacks whenever a coroutine resumes and suspends.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ Needs the extra ``compiler``. The generated code needs only orbit_net itself.
 
 ``build`` runs the stages, each of which has a folder. ``sources`` finds the files, and ``frontend`` turns them, or
 protoc's descriptors, into a tree of declarations. ``naming`` gives each declaration its Python name, and ``emitters``
-writes the source. Then ``sharing`` keeps what other runs have generated, and ``output`` writes the result.
+writes the source. Then ``sharing`` preserves what other runs have generated in the same output folder, and ``output``
+writes the result.
 """
 
 from orbit_net.compiler.build import compile_protos

@@ -1,7 +1,8 @@
 """Rewrites the imports of generated protobuf packages so that they are top-level: ``import greeter``.
 
-The generated code is one package, whose modules use relative imports. When that enclosing package is dropped,
-imports of another top-level package become absolute. Imports within one top-level package stay relative.
+Normally all generated code is inside one enclosing package, and its modules use relative imports. Without the enclosing
+package, each of its subpackages is a top-level package, so imports between them must become absolute. Imports within
+one top-level package stay relative.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """The protoc plugin ``protoc-gen-orbit_net``, which generates stubs, service bases and optionally messages.
 
-Run by protoc as ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, or by buf, it writes what ``orbit-net gen``
-writes. Without ``out`` it cannot see the folder, so it writes no ``__init__.py`` that only marks a package.
+protoc runs it with ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, and buf can run it too. It writes the same
+files as ``orbit-net gen``. The option ``out`` repeats the output folder, which protoc does not pass to a plugin.
+Without ``out``, the plugin cannot see which files exist there, so it omits each ``__init__.py`` whose only purpose is
+to mark a package.
 
 Without the option ``messages``, run betterproto2's plugin with the same DIR to generate the messages. This plugin then
 adds a stub module and a descriptor module to each package that has services.

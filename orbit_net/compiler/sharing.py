@@ -1,8 +1,11 @@
 """Generates into a folder that has the output of other runs, without breaking that output.
 
-A proto package is one module, so two runs may need different parts of the same file. The header of each module names
-its protos. If the current run lacks some of those protos, it looks them up like imports, and generates the module from
-all of them. So every run writes the same text, and the folder needs no other state.
+All ``.proto`` files of one proto package are generated into one Python module. So two runs of the compiler with
+different ``.proto`` files may write the same module, and the second must not drop the classes of the first.
+
+To prevent such a loss, the header of each module lists the ``.proto`` files that it was generated from. If the current
+run was not given some of them, it finds them as it would find imports, and generates the module from all of them. So
+every run writes the same text, and the folder needs no other state.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The blocking channel, its multi-callables and its calls.
 
-Calls run on the event loop of :mod:`orbit_net.sync`. Application code never does: serializers run in the calling
-thread, a request iterator in a thread of its own, and callbacks in a thread of the channel.
+Calls run on the event loop of :mod:`orbit_net.sync`. Application code never runs on that loop: serializers run in the
+calling thread, a request iterator in a thread of its own, and callbacks in a thread of the channel.
 """
 
 from __future__ import annotations

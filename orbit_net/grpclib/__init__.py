@@ -1,7 +1,8 @@
 """The API of grpclib on top of orbit_net: existing code only changes its imports (docs/migration/grpclib.md).
 
-Value types are grpclib's own. Channels and servers are orbit_net's under grpclib's names, so they run on
-asyncio and on trio. Code that grpclib's plugin has generated goes on importing grpclib, and works with both.
+Value types, such as ``Status``, are grpclib's own classes. Channels and servers are orbit_net's, under grpclib's names,
+so they run on asyncio and on trio. Code that grpclib's plugin has generated still imports grpclib, and works with these
+channels and servers unchanged.
 """
 
 from importlib import import_module

@@ -4,8 +4,9 @@ The problem
 -----------
 
 Programs subclass grpclib's channel and override these methods, for example to check the server's certificate. grpclib
-runs ``__connect__`` before each call, and sends the call on the connection that it returns. Our native channel connects
-in a task of its own, and may send a call again on a later connection. That must not bypass the program's check.
+runs ``__connect__`` before each call, and sends the call on the connection that it returns. The native channel (the
+orbit_net channel behind this adapter) works differently: it connects in a task of its own, and may retry a call on a
+later connection. Neither behaviour may bypass the program's check.
 
 The idea
 --------
@@ -13,11 +14,11 @@ The idea
 A channel without overrides leaves connecting to the native channel. With an override, the program's ``__connect__``
 runs in two places, so that no request is ever sent on a connection that the override has not accepted:
 
-- Before each call, in an interceptor. As in grpclib, it runs in the caller's context, and the caller gets its
-  exception. The connection that it makes waits for the native channel to take it.
+- Before each call, in an interceptor. As in grpclib, ``__connect__`` runs in the caller's context, and any exception
+  goes to the caller. The new connection then waits until the native channel takes it.
 - In the native channel's connector, which is that channel's only source of connections. The connector normally just
-  takes the waiting connection. It runs ``__connect__`` itself if no connection is waiting, or if an open call has
-  passed the override for a different connection.
+  takes the waiting connection. The connector runs ``__connect__`` itself in two cases: if no connection is waiting, or
+  if a call that is still open was checked by the override for a different connection than the waiting one.
 
 An example
 ----------

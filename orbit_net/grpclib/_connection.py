@@ -1,7 +1,8 @@
 """A connected byte stream with the interface of grpclib's protocol object: the result of ``_create_connection``.
 
-Programs reach into that object to check the server's certificate, to see whether it is still connected and to close
-it. Those parts are offered here. HTTP/2 starts only when the native channel takes :attr:`Link.stream`.
+Programs reach into that object to check the server's certificate, to see whether it is still connected and to close it.
+This module provides the attributes that they use for these purposes. HTTP/2 starts only when the native channel takes
+:attr:`Link.stream`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The tracing of ``opentelemetry-instrument`` and of a node's ``telemetry.traces``.
 
-Its spans are those of :class:`Traces`, adjusted to OpenTelemetry's conventions for gRPC. Backends compute error rates
-and group operations by those conventions, and a user who enables tracing in this way has not asked for the conventions
-of gRFC A72.
+Its spans are those of :class:`Traces`, adjusted to OpenTelemetry's conventions for gRPC. :class:`Traces` by itself
+follows gRPC's conventions (gRFC A72). But tracing backends compute error rates and group operations by OpenTelemetry's,
+and a user who enables tracing automatically has not chosen gRPC's.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The description of a failed call's span, which holds no value of a request.
 
 Some of the library's own status messages quote the request, to help its sender. Spans go to a backend that many people
-read, so a span keeps only the fixed part of such a message. The messages are recognized by their text, because a
-client's span has nothing else. A status message that the application has written is only shortened, since the
-application has chosen its content.
+read, so a span keeps only the fixed part of such a message. These messages are recognized by their text, because on a
+client the text is all that is known about them.
+
+A status message that the application has written is not filtered, only shortened, since the application has chosen its
+content.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The asyncio and trio backends: the only module that imports either, and it does so on first use.
 
 anyio detects the running event loop on every call. To avoid that cost, a hot path gets a backend from here once, and
-then uses the loop's native clock, wake-ups and task spawning. The private names used here are listed in
-``tests/support/tricks.py``.
+then uses the loop's native clock, wake-ups and task spawning. The private names of other libraries that this module
+uses are listed in ``tests/support/tricks.py``.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
 """The rule that a close or a drain never waits for its own caller.
 
-A close waits for the resource's work: its tasks, calls and actor turns. Code that runs as part of that work, such as a
-Shutdown method, would wait for itself. So the close runs in a task of its own, and such a caller stops waiting for it.
+A close waits for the resource's work: its tasks, calls and actor turns. If that work calls close, as the handler of a
+Shutdown RPC does, it would wait for itself. So the close runs in a task of its own, and a caller that is part of the
+work does not wait for the close to finish.
 
-A task that the work has started is a harder case. Context variables show which work a task descends from, but not
-whether that work awaits the task: ``asyncio.gather`` and a forgotten ``asyncio.create_task`` look alike. So only the
-task that does the work itself stops waiting. A descendant waits for the close like any other task. If the work also
-awaits that descendant, a grace period ends the deadlock.
+A harder case is a close that is called by a *descendant*: a task that the work has started. Context variables show
+which work a task descends from, but not whether that work awaits the task: ``asyncio.gather`` and a forgotten
+``asyncio.create_task`` look alike. So a descendant waits for the close, as an unrelated task would. If the work does
+await that descendant, the two deadlock until a grace period ends.
 """
 
 from __future__ import annotations

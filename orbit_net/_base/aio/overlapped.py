@@ -3,8 +3,9 @@
 anyio emulates readiness there with a thread that calls ``select()``. That thread fails above 512 sockets, and ends
 before ``atexit`` hooks run.
 
-asyncio discards the outcome of a cancelled operation, even if it has completed. So an operation here belongs to its
-socket, not to the task that waits for it: it outlives a cancelled wait, and the next wait takes it over.
+When an overlapped operation is cancelled, asyncio discards its result, even if the operation has already completed. To
+lose no result, this module ties each operation to its socket, and not to the task that waits for it. If that task is
+cancelled, the operation continues, and the next wait on the socket takes it over.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ unrelated calls. Their exceptions fail only the operation that called them::
         reraise_fatal(error)
         ...  # fail this call
 
-Three kinds are fatal and propagate. :func:`escaping` is the one place that defines them:
+Three kinds of exception are fatal, and do propagate. :func:`escaping` is the one place that defines them:
 
 - a cancellation requested by an enclosing scope, which would recur at the next await;
 - KeyboardInterrupt and SystemExit, which :class:`TaskOwner` delivers to the program;

@@ -1,8 +1,8 @@
 """Call records: the low-overhead interface through which metrics and traces observe gRPC calls.
 
-An event object for each stage of a call would cost more than most of the stages themselves. Instead, a subscriber is
-offered each call when it starts, may attach a :class:`CallObserver`, and reads the record at the end.
-:mod:`orbit_net._base.observe.call_events` builds events on top of this.
+An event object for each stage of a call would cost more than most of the stages themselves. Instead, each call has one
+record. A subscriber is notified when the call starts, may attach a :class:`CallObserver` to it, and reads the record
+when the call ends. :mod:`orbit_net._base.observe.call_events` builds events on top of this.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """The membership check that all cluster services share.
 
-A peer is a member if it is authenticated as a node *and* that node belongs to the cluster. Neither is enough alone: a
-name in a header or message is only a claim, and clients and removed nodes have valid credentials too. Every other peer
-is a client, whose calls pass the ``authorize`` hook. A service supplies only its list of nodes.
+A peer is a member if it is authenticated as a node *and* that node belongs to the cluster. Both conditions are needed.
+Without authentication, any peer could put a node's name in a header or message. And authentication alone would admit
+clients and removed nodes, which have valid credentials too.
+
+A peer that is not a member is treated as a client, so the ``authorize`` hook decides on its calls. To use this check, a
+service only has to supply its list of nodes.
 """
 
 from __future__ import annotations

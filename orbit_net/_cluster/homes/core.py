@@ -1,11 +1,13 @@
 """The rules by which nodes agree which node (the *home*) stores each shard of transactional actor state. No I/O.
 
-*Founding.* Each node stores a *record*: the map from shard to home. A node without one proposes one shard per node in
-the ``[peers]`` section of its configuration. The proposal becomes the record once all peers have made the same one. A
-majority is not enough, because the cluster may not be new: the only node that has its record may be down.
+*Founding.* Each node stores a *record*: the map from shard to home. A node that has no record yet proposes one shard
+per node in the ``[peers]`` section of its configuration. The proposal becomes the record once all peers have made the
+same one. A majority is not enough, because the cluster may already have a record, and the only node that stores it may
+be down.
 
-*Changes.* When a shard moves, only its new home changes the shard's entry. It does so after it has received the state,
-and gives the entry a higher version. Nodes merge their records by keeping the highest version of each entry.
+*Changes.* When a shard moves, only its new home changes the shard's entry. The new home first receives the shard's
+state, and then gives the entry a higher version. Nodes merge their records by keeping the highest version of each
+entry.
 """
 
 from __future__ import annotations

@@ -1,15 +1,18 @@
 """Commit notices: the leader's response to a forwarded request reports which Raft entry is committed.
 
-A follower responds only after it has applied the request, so it needs the new commit index immediately. Sending that
-through Raft costs a message to each follower and a response from each, which doubles the messages of a write. So the
-follower asks for it in the metadata of its request, and the leader puts it into the trailers::
+A follower that has forwarded a write to the leader responds to its client only after it has applied that write itself.
+So it needs the new commit index immediately. Announcing the index through Raft would cost a message to each follower
+and a response from each, which doubles the messages of a write. Instead, the follower requests a *notice* in the
+metadata of the forwarded request, and the leader puts the notice into the trailers::
 
     orbit-commit: <cluster ID of the response header>:<term>:<index>
 
-The follower commits up to that index once its own log has an entry of that term there. By the Log Matching property
-(Raft paper, §5.3), its log then equals the leader's up to the index. A notice that is lost or ignored costs only time,
-because the leader also sends its commit index within two ticks. A leader of 0.5.0 ignores the request for a notice and
-sends the index through Raft immediately, as every leader does for a follower that requests none.
+The follower commits up to the notice's index once the entry at that index in its own log has the notice's term. By the
+Log Matching property (Raft paper, §5.3), its log then equals the leader's up to the index. A notice that is lost or
+ignored costs only time, because the leader also sends its commit index within two ticks.
+
+If a follower requests no notice, the leader sends the commit index through Raft immediately. A leader of release 0.5.0
+always does so, since it ignores requests for a notice.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ Each has ``to_proto`` and its inverse ``from_proto``. For a missing or invalid f
 :class:`~orbit_net.errors.DecodeError`, whose message starts with the field's path, such as
 ``NodeInfoProto.lease.expires_at``.
 
-An argument of the wrong type is recognised by a missing attribute and not by its class, since a project may pass
-messages that it has generated from its own copy of the protos.
+The converters do not check the class of a message, since a project may pass messages that it has generated from its own
+copy of the protos. They detect an argument of the wrong type by a missing attribute instead.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """Hands durable actors to a node that joins or returns.
 
-A leased directory keeps an active actor where it is, so a rolling restart would leave the last node empty. So when a
-peer joins, each node deactivates the actors that rendezvous hashing assigns to that peer, and their next calls place
-them there. A node does this once per registration of that peer, so actors cannot move back and forth. A peer that is
+A directory that is based on leases never moves an active actor. After a rolling restart, the node that restarted last
+would therefore host no actors. To even that out, when a peer joins, each node deactivates the actors that rendezvous
+hashing assigns to that peer, and the next call of each actor activates it on that peer.
+
+A node hands actors over only once per registration of that peer, so actors cannot move back and forth. A peer that is
 unreachable or keeps crashing gets its share only after it has recovered.
 """
 

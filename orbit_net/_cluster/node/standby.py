@@ -1,8 +1,9 @@
-"""Stands in for two-phase commit until a node uses it, so that other nodes never import it.
+"""Stands in for two-phase commit until a node uses it, so that a node without transactions never imports it.
 
-From its start, every node must serve the RPCs of two-phase commit and lock the logs. :class:`Standby` does both without
-the feature's code. It loads the feature when the program or a request first needs it. If the logs have any content, it
-loads the feature when the node starts.
+Even a node that uses no transactions must serve the RPCs of two-phase commit, and lock the transaction logs.
+:class:`Standby` does both without importing the implementation of two-phase commit. It loads that implementation when
+the program or a request first needs it. The exception is a node whose logs already have content: there the
+implementation is loaded at startup.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The services that a node provides to the guard of its state store, including the withdrawal of durable actor types.
 
-To *withdraw* a type, a node does three things. It declines to activate actors of that type, as a full node does. It
-removes the type from its entry in the directory. And it deactivates the type's actors. Their ownership then moves as
-after any deactivation, so the peers need no new protocol.
+To *withdraw* a type, a node does three things. It declines to activate actors of that type, as a node at its capacity
+does. It removes the type from its entry in the directory. And it deactivates the type's active actors. Those actors
+then move to other nodes as after any deactivation, so the peers need no new protocol.
 """
 
 from __future__ import annotations

@@ -5,11 +5,18 @@
 <prefix>/<namespace>:state/actors/<ID>           {"fence":"<19 digits>","due":<number or null>,"record":<data>}
 <prefix>/<namespace>:state/due/<19 digits>/<ID>  empty: the reminder index
 
-These keys are outside the prefix of the actor directory, because every node watches that prefix. A record's version is
-its ``mod_revision``. The fencing token comes first in the value and has a fixed width, so that etcd can compare it.
+These keys are outside the prefix of the actor directory, because every node watches that prefix and would be notified
+of every save.
 
-Each batch also writes the key ``written``, for two reasons. The history of that key shows which batch made a revision.
-And its put makes etcd check the storage quota, which etcd does not do for nested puts.
+A record's version is the ``mod_revision`` of its key. The fencing token comes first in the value and has a fixed width,
+so that etcd can compare tokens by comparing values as bytes.
+
+Commits are sent in *batches*: one etcd transaction, with a nested transaction for each commit. Each batch also writes
+its ID to the key ``written``, for two reasons:
+
+- The history of that key shows which batch has created a revision.
+- etcd does not check its storage quota for puts in nested transactions. This put is not nested, so it triggers the
+  check.
 """
 
 from __future__ import annotations

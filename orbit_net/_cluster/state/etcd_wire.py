@@ -1,8 +1,8 @@
 """The protobuf encoding of a batch of commits, without a message object for each of its parts.
 
-A save nests six messages in its request and six in its response, and building them takes a sixth of a durable call.
-The bytes are those of the general codec (``tests/cluster/state/test_etcd_wire.py`` compares the two). Keys are never
-empty.
+With the general codec, a save needs six nested message objects for its request and six for its response. Building them
+takes a sixth of the time of a durable call. This module produces the same bytes without them
+(``tests/cluster/state/test_etcd_wire.py`` compares the two). It assumes that no key is empty.
 """
 
 from __future__ import annotations

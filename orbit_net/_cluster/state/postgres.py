@@ -2,8 +2,8 @@
 
 The table ``orbit_actors`` has the records of all namespaces, and ``orbit_format`` has one row with the format.
 
-Behind a connection pooler, each transaction may run on a different connection. So in that case no setting, prepared
-statement or lock is kept beyond its transaction.
+Behind a connection pooler, each transaction may run on a different connection. So when a pooler is used, the store
+keeps no setting, prepared statement or lock beyond the end of a transaction.
 """
 
 from __future__ import annotations

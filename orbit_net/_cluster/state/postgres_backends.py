@@ -1,12 +1,13 @@
 """Terminates the server processes of closed connections, so that they do not add up beyond the size of the pool.
 
-PostgreSQL has one server process, a *backend*, for each connection. A backend can outlive its connection if the network
-drops packets. It also does while it waits for a synchronous standby: no timeout ends that wait, and the backend does
-not watch its socket meanwhile.
+PostgreSQL has one server process, a *backend*, for each connection. A backend can outlive its connection in two cases.
+The network may drop the packets that close the connection. Or the backend may be waiting for a synchronous standby: no
+timeout ends that wait, and the backend does not watch its socket meanwhile.
 
-Behind a pooler, a client does not know the process ID of its backend. So each transaction holds a shared advisory lock
-that names its connection, and the backend is found by that lock. Without a pooler the session holds the lock too, so
-that idle backends are found as well.
+To terminate a backend, the client must find it, but behind a connection pooler it does not know the backend's process
+ID. So each transaction holds a shared advisory lock whose key identifies the client's connection, and the client looks
+for the backend that holds this lock. Without a pooler, the lock is also held between transactions, so that idle
+backends can be found too.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
 """Determines which rows of a PostgreSQL primary its synchronous standby certainly has. No I/O.
 
-A commit normally becomes visible only after the standby has confirmed it. But it becomes visible without that if its
-wait is cancelled, its backend is terminated, or the primary restarts. Its rows then look like any others, and a
-failover would lose them.
+A commit normally becomes visible only after the standby has confirmed it. But an unconfirmed commit becomes visible too
+if its wait for the standby is cancelled, its server process is terminated, or the primary restarts. Its rows then look
+like any others, and a failover would lose them.
 
-The WAL is replicated in order. So a confirmed commit also confirms every transaction that its snapshot saw as finished.
-A row is safe if its ``xmin``, the ID of the transaction that wrote it, is among those.
+The WAL is replicated in order. So when the standby confirms a commit, it also has every transaction that had finished
+earlier, according to that commit's snapshot. A row is certainly on the standby if one of those transactions wrote it.
+The row's ``xmin`` names the transaction that did.
 
 Transaction IDs are compared only within one run of a server: after a restore or a failover they may be used again.
 """

@@ -1,7 +1,7 @@
 """The client side of SCRAM-SHA-256 (RFC 5802, RFC 7677) as libpq implements it. No I/O.
 
-The driver's client follows the RFCs strictly, and so rejects user names, passwords and iteration counts that PostgreSQL
-accepts.
+The database driver's own SCRAM client is not used, because it follows the RFCs strictly, and so rejects user names,
+passwords and iteration counts that PostgreSQL accepts.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The syntax and the parameters of libpq's connection strings (PostgreSQL manual, "Connection Strings").
 
-An error never quotes a value: with a wrongly escaped password, any part of the string may be a piece of it.
+Error messages never quote a value from the string. If the password is wrongly escaped, a piece of the password could be
+parsed as any other value.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 A store holds one record per actor and does not interpret it. State, reminders and idempotency keys are all in the
 record's ``data``, so they are always saved together. A record is never removed: an actor that deletes its state writes
-a small tombstone. A version therefore never recurs, and a delayed commit cannot succeed after a deletion.
+a small tombstone. So a record's version number never starts over, and a commit that was delayed until after a deletion
+fails its version check.
 """
 
 from __future__ import annotations

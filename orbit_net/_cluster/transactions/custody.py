@@ -1,6 +1,6 @@
 """Hooks by which a cluster node guards, exports and imports the two-phase commit state of a :class:`TransactionNode`.
 
-They are private members of the coordinator and the participants, so that they stay out of the public API.
+The hooks are private members of the coordinator and of the participants, so that they stay out of the public API.
 """
 
 # ruff: noqa: SLF001

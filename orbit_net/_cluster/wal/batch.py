@@ -3,12 +3,14 @@
     header │ magic  mask  content size  number  running checksum  header checksum  end
     body   │ the length-prefixed records, masked; end
 
-The running checksum covers the content and is seeded by the previous batch's, so a batch is valid only in its original
-position.
+Each append writes one *batch* of records. Its running checksum covers the batch's content, and is seeded with the
+previous batch's checksum. So a batch is valid only at its original position in the log.
 
-After a crash, an unsynced write can be truncated. It can also have sectors of zeros, since a file's size can be durable
-before its content. Any other damage is corruption. Valid data must therefore never look like a sector of zeros, so the
-content is masked. No complete batch contains a sector that is all zeros, or one bit flip away from that.
+A crash can tear an unsynced write in two ways. The write may be truncated. Or some of its sectors may be all zeros,
+since a file's new size can reach the disk before its content. Any other damage counts as corruption.
+
+For this distinction to work, valid data must never look like a sector of zeros. So the content is XORed with a *mask*
+byte. The mask is chosen so that no sector of a complete batch is all zeros, or one bit flip away from all zeros.
 """
 
 from __future__ import annotations

@@ -2,10 +2,11 @@
 
 - A newer format is rejected.
 - A folder that holds the store's data is opened. Other files in it are ignored and never changed.
-- A folder without such data is new only if it holds nothing unknown. Otherwise it is rejected: the unknown files may be
-  the data, in a format or a location that this version does not know.
+- A folder without the store's data is treated as new, unless it holds unknown files. In that case it is rejected,
+  because those files may be the store's data, in a format or a location that this version does not know.
 
-A rejection is a plain :class:`StorageError`, never :class:`StorageCorrupted`, which invites replacing the files.
+A rejection is a plain :class:`StorageError`. It is never :class:`StorageCorrupted`, because that error could lead an
+operator to replace intact files.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
 """Migrates Raft and transaction files from the first on-disk format into a write-ahead log, safely across crashes.
 
-The originals go into a subfolder of the log's directory. Its name is the state of the migration:
+The original files are moved into a subfolder of the log's directory. The subfolder's name records how far the migration
+has got:
 
 1. ``format-1.moving``: the originals were read without error, and are being moved here.
 2. ``format-1.converting``: all originals are here, and their content is being written to the log.
 3. ``format-1``: the log has everything. The originals are not read again.
 
-Each state begins with one synced rename or mkdir, and its work can be repeated. The log is not used before state 3, so
-the next start continues wherever a crash has stopped.
+The migration enters each state by a single synced rename or mkdir, and the work within a state can safely be repeated.
+The log is not used before state 3. So after a crash, the next start continues the migration from the state that it
+finds.
 """
 
 from __future__ import annotations

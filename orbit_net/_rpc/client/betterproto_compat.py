@@ -1,6 +1,7 @@
 """Patches that make betterproto's generated stubs work on both asyncio and trio.
 
-:func:`install` replaces three methods of the stub base class of betterproto2 and betterproto 2.0.0b7:
+:func:`install` replaces three methods of the stub base class of betterproto2 and betterproto 2.0.0b7. Each original
+method has a fault:
 
 - Bidirectional streaming sends from ``asyncio.ensure_future``, which hangs on trio and loses the iterator's exceptions
   on asyncio. The replacement sends from the channel's task group.

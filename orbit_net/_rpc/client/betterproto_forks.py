@@ -4,12 +4,13 @@ Such a stub sends its requests from ``asyncio.ensure_future(self._send_messages(
 replies. On trio, the new task belongs to an asyncio loop that is not running. No request is sent, and the call would
 wait until its deadline.
 
-The stub's class is not patched, since a fork may have changed it. Instead, the task itself is the evidence. The stub
-does not yield between creating the task and starting to iterate, and it cancels the task when the iteration fails. So
-if a call's iteration starts while such a task has neither started nor been cancelled, the task belongs to that call.
+The stub's class is not patched, since a fork may have changed it. Instead, such a call is detected by looking for the
+sending task. The stub does not yield between creating that task and starting to iterate over the replies, and it
+cancels the task if the iteration fails. So if a sending task that has neither started nor been cancelled exists when a
+call's iteration starts, the task must belong to that call.
 
-The task is recognised by the name ``_send_messages``. A fork that has renamed it still gets a warning when a channel
-opens.
+The task is recognised by the name ``_send_messages``. If a fork has renamed that method, its calls are not detected,
+but the program still gets a warning when a channel opens.
 """
 
 from __future__ import annotations

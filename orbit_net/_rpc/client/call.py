@@ -1,7 +1,9 @@
 """The application's side of a client call: sending and receiving messages, with grpclib's stream API.
 
-The call's state and attempts are in :mod:`orbit_net._rpc.client.lifecycle`. No cancel scope is held between two
-operations, so a call may be entered inside an async generator (PEP 789).
+The call's state and attempts are in :mod:`orbit_net._rpc.client.lifecycle`.
+
+A call holds no cancel scope between two of its operations. A program may therefore enter a call's ``async with`` block
+inside an async generator, where yielding within a cancel scope would be an error (PEP 789).
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """The metadata of a Connect error.
 
 Connect's servers send an error's metadata as plain headers, which look the same as the headers that a gateway adds. So
-a lookup by name also searches the headers: a program that knows the name wants that value. Iteration leaves the headers
-out, because a program that forwards or logs all metadata must not get those of a gateway.
+this mapping treats the response's headers in two ways:
+
+- A lookup by name searches the headers as well as the trailers, since a program that knows the name wants that value.
+- Iteration covers only the trailers, so that a program that forwards or logs all metadata does not get a gateway's
+  headers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The reading of a client's large response. It is imported for the first one, since short programs seldom get any."""
+"""Reads a large response on a client.
+
+This module is imported only when the first large response arrives, since short programs seldom get one.
+"""
 
 from __future__ import annotations
 

@@ -7,7 +7,8 @@
      └─ BACKOFF ◀──────────┘        any of these four ──▶ FAILED ─────┘
 
 :class:`~orbit_net.client.ClientStream` encodes and decodes messages on top of a :class:`Call`. It reads the call's
-fields, and changes its state only through methods. It also sets ``owned`` and ``finalizer``, which say who closes it.
+fields, and changes its state only through methods. The only fields that it sets directly are ``owned`` and
+``finalizer``, which determine what closes the call.
 
 Leaving a call before its status
 --------------------------------
@@ -39,9 +40,12 @@ the status has arrived, and no reply is unread      ``_WAIT``          raises it
 otherwise                                           None               cancels the call
 =================================================== ================== ===========================================
 
-A deadline replaces the 30 s. A new reply is the evidence that the program has left in the middle of the response, and
-not after its last message. In the second example, suppose that the server sends a further reply 50 ms after the
-``break``. The exit discards it, waits 0.1 s more in case the status follows, and then cancels the call.
+If the call has a deadline, the exit waits until that deadline instead of 30 s.
+
+The shorter waits start when a further reply arrives during the exit. Such a reply shows that the program has left in
+the middle of the response, and not after its last message. In the second example, suppose that the server sends a
+further reply 50 ms after the ``break``. The exit discards it, waits 0.1 s more in case the status follows, and then
+cancels the call.
 
 Programs rely on these rules and their timers, so they must not change. ``docs/internals/architecture.md`` has all the
 ways in which a call ends, also on the server.

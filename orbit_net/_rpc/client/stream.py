@@ -1,6 +1,7 @@
 """The interface between a client call and the protocol and transport that carry it.
 
-Native gRPC uses the HTTP/2 connection and stream themselves. The other protocols use the adapters of :mod:`.web`.
+For native gRPC, the HTTP/2 connection and stream implement this interface directly. The other protocols use the
+adapters of :mod:`.web`.
 """
 
 from __future__ import annotations

@@ -5,12 +5,13 @@
     IDLE ──call──▶ CONNECTING ──SETTINGS──▶ READY ──GOAWAY, loss──▶ IDLE
                        └──failure──▶ TRANSIENT_FAILURE ──backoff ends──▶ IDLE, or CONNECTING if calls wait
 
-After GOAWAY a new connection may open immediately, while the old one finishes its calls. Several addresses are raced
-(:mod:`orbit_net._rpc.client.dialer`).
+After GOAWAY a new connection may open immediately, while the old one finishes its calls. If the endpoint has several
+addresses, connection attempts to them are raced (:mod:`orbit_net._rpc.client.dialer`).
 
-While calls are queued in READY, further connections to the same address are opened one at a time, up to a limit (gRFC
-A105). Their failures do not change the state. A call takes the oldest connection with a free stream, so the idle
-timeout closes the others when the load falls.
+If calls have to queue although the subchannel is READY, it opens further connections to the same address, one at a time
+and up to a maximum number (gRFC A105). A failure of such a connection does not change the subchannel's state. Each call
+takes the oldest connection that has a free stream. So when the load falls, the newer connections become idle, and the
+idle timeout closes them.
 """
 
 from __future__ import annotations

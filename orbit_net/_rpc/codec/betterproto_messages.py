@@ -1,11 +1,13 @@
-"""Gives the classes from the plugins of betterproto and betterproto2 the meaning that their own library defines.
+"""Falls back on the code of betterproto and betterproto2 for messages that the compiled codec cannot handle.
 
 The compiled encoders are strict, and betterproto2 is not: it skips ``None`` in any field, writes several members of a
-oneof, and checks few types and ranges. So a message that a compiled encoder has rejected is serialized by its own class
-instead, unless that class is one of ours. Valid messages never get here.
+oneof, and checks few types and ranges. Programs may rely on that leniency. So when a compiled encoder rejects a
+message, the message's own class serializes it instead. Classes that orbit_net has generated get no such fallback, and
+valid messages never need it.
 
-The JSON of such a message is derived from its serialized bytes. The libraries' own JSON would mean something else, or
-be invalid: ``None`` in an int64 field becomes ``"None"``.
+To convert such a message to JSON, this module first serializes it and parses it back. Applied directly to the message,
+the libraries' JSON conversion would give a different or invalid value: for example, ``None`` in an int64 field becomes
+``"None"``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Reports the work of a message's own parser to the meter, or that it may run the program's code."""
+"""Reports to the meter (:mod:`.meter`) before a message class's own parser runs.
+
+For a known parser, the report is an estimate of its work. Any other parser is reported as the program's own code.
+"""
 
 from __future__ import annotations
 

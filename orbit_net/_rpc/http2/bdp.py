@@ -1,12 +1,15 @@
 """Estimation of a link's bandwidth-delay product (BDP) from the bytes that arrive during a PING. Sans-IO.
 
-With less than the BDP in flight, the link idles. Anything above it waits at the bottleneck, where it delays every other
-call. A PING's acknowledgement waits there too, so its round trip shows which of the two is the case.
+With less than the BDP in flight, the link idles. With more than the BDP in flight, the excess waits in a queue at the
+link's bottleneck, and delays every other call. A PING's acknowledgement waits in that queue too, so a longer round trip
+shows that too much is in flight.
 
-For example, the estimate is 600 kB, and the shortest round trip 100 ms. If a PING takes 100 ms, there was no queue, so
-the link may carry more: while the rate keeps rising, the estimate is twice what that rate needs. If 2.5 MB then arrive
-during a PING of 200 ms, half of them were queued. The rate is 12.5 MB/s, and the estimate becomes that rate times the
-shortest round trip and a little slack: 1.4 MB.
+For example, suppose that the estimate is 600 kB, and the shortest round trip so far is 100 ms.
+
+1. A PING takes 100 ms, so there was no queue, and the link may carry more. As long as the measured rate keeps rising,
+   the estimate is set to twice the bytes that this rate needs in flight.
+2. A later PING takes 200 ms, and 2.5 MB arrive meanwhile. Half of that time was spent in a queue, so the link is full
+   at this rate of 12.5 MB/s. The estimate becomes the rate times the shortest round trip, plus a little slack: 1.4 MB.
 """
 
 from __future__ import annotations

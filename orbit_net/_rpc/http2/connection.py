@@ -10,7 +10,7 @@ A stream exists until it is closed on the wire *and* released by the driver. Tha
 
 - The driver always finds the stream of an event.
 - Unread bytes count against the windows for as long as they are buffered.
-- A server counts a reset stream against its limit until the handler has ended (CVE-2023-44487).
+- A server counts a reset stream against its limit on concurrent streams until the handler has ended (CVE-2023-44487).
 
 Source: RFC 9113; gRPC over HTTP/2. Push, priorities and upgrade are not supported.
 """

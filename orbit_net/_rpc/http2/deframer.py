@@ -2,8 +2,8 @@
 
 A message may span frames, and a frame may hold many messages. A message that lies within one received chunk is sliced
 out of that chunk. The parts of a longer message are copied, as they arrive, into a buffer that becomes the message.
-Joining the parts at the end would need twice the memory, and for megabytes the page faults cost more than the rest of
-the call.
+Joining the parts at the end instead would need twice the memory, and for a message of megabytes the resulting page
+faults would cost more than the rest of the call.
 """
 
 from __future__ import annotations

@@ -15,16 +15,17 @@ The idea
 --------
 
 Credit beyond a window's size is *lent*, and only while a task waits for a message (:meth:`FlowControl.expect`). That
-task will take the message, so the loan cannot pile up unread data. The loan is repaid from the bytes that the
-application consumes, before any new credit is announced. :meth:`FlowControl.lend` solves the first deadlock, and
-:meth:`FlowControl.relieve` the second.
+task will take the message, so the loan cannot pile up unread data. When the application consumes bytes, they first
+repay the loan, and only the remainder is returned to the peer as new credit. :meth:`FlowControl.lend` solves the first
+deadlock, and :meth:`FlowControl.relieve` the second.
 
 An example
 ----------
 
 A stream has a window of 256 KiB, and the peer sends one message of 1,024 KiB. The columns are the stream's counters in
-KiB, without the few bytes of the message's prefix and of padding. ``available + owed + unread == size + lent`` holds in
-each row.
+KiB, without the few bytes of the message's prefix and of padding. Each row satisfies
+``available + owed + unread == size + lent``, where ``owed`` is credit that is due to the peer but not yet announced,
+and is 0 here.
 
 ================================================== ========= ====== ==== =====================
 Event                                              available unread lent We send
@@ -36,8 +37,9 @@ the rest arrives                                   0         1,024  768
 the handler takes the message: ``take``            256       0      0    WINDOW_UPDATE of 256
 ================================================== ========= ====== ==== =====================
 
-:mod:`.receive_window` has this arithmetic for one window. Here the windows have a fixed size; :mod:`.adaptive_window`
-overrides the last five methods to size them by the link.
+:mod:`.receive_window` has this arithmetic for one window. In this module the windows have a fixed size.
+:mod:`.adaptive_window` overrides the last five methods of :class:`FlowControl` to adapt that size to the link's
+bandwidth and delay.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The HTTP/2 frame parser: one pass over each received chunk.
 
-Only an incomplete frame header or non-DATA frame is buffered. DATA is passed on as it arrives, so a payload is copied
-once, when its message is complete.
+The parser buffers only an incomplete frame header, or an incomplete frame of a type other than DATA. It passes the
+payload of a DATA frame on as it arrives, so those bytes are copied only once, into their message.
 """
 
 from __future__ import annotations

@@ -1,12 +1,14 @@
 """HPACK (RFC 7541), with caches for the header lists that gRPC repeats.
 
-The constant part of a sent list is a :class:`HeaderTemplate`, whose encoding is cached. A second cache holds the
-received blocks that have been decoded. Both caches are valid only while the dynamic table is unchanged. That table
-rarely changes. Variable fields (metadata, timeouts) are sent as literals without indexing, and a template is indexed
-only if that evicts nothing (§2.3.2).
+There are two caches. For sending, the constant part of a header list is a :class:`HeaderTemplate`, whose encoding is
+cached. For receiving, the result of decoding a header block is cached.
 
-The encoder, the tables and the Huffman code are those of the ``hpack`` package. Its decoder is too slow, at 5 µs per
-field.
+A cached result is valid only while HPACK's dynamic table is unchanged, so the encoder avoids changing that table. It
+sends variable fields (metadata, timeouts) as literals without indexing, and adds a template's fields to the table only
+if that evicts no entry (§2.3.2).
+
+The encoder, the tables and the Huffman code are those of the ``hpack`` package. That package's decoder is not used,
+because it is too slow: 5 µs per field.
 """
 
 from __future__ import annotations

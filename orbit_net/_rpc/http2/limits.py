@@ -1,7 +1,8 @@
 """Rate limits against HTTP/2 flood attacks. Sans-IO: the time is an argument.
 
-Exceeding one ends the connection with GOAWAY(ENHANCE_YOUR_CALM) (RFC 9113 §10.5). Frames in proportion to real traffic
-are not counted: acknowledgements, pings between data, and window updates for data that we sent.
+A peer that exceeds a limit has its connection ended with GOAWAY(ENHANCE_YOUR_CALM) (RFC 9113 §10.5). Frames that
+normally accompany real traffic do not count towards the limits: acknowledgements, pings between data, and window
+updates for data that we have sent.
 """
 
 from __future__ import annotations

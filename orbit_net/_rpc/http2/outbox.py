@@ -1,7 +1,8 @@
 """The HTTP/2 send scheduler: control frames first, then DATA round-robin among streams.
 
 Each stream sends one frame per turn, so a large message delays other streams by at most a frame. A stream leaves the
-rotation while its window is closed. While the connection's window is closed, streams can still send their end.
+rotation while its window is closed. Trailers and an empty END_STREAM frame need no window, so a stream can send them
+even while the connection's window is closed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Progress updates: WINDOW_UPDATE frames that show the sender that a slow transfer is moving. Sans-IO.
 
-Flow control returns credit in large amounts, and grants a large message its window in advance. Without these frames, a
-sender on a slow link or with a slow reader would receive nothing for minutes, and its timers would end the transfer.
+Ordinary WINDOW_UPDATE frames can be rare: flow control returns credit in large amounts, and grants all the credit for a
+large message in advance. So without progress updates, a sender on a slow link or with a slow reader could receive
+nothing for minutes, and its timeouts would end the transfer.
 """
 
 from __future__ import annotations

@@ -5,9 +5,10 @@ Requests of one method mostly differ in a few values, such as a request ID or th
     ┌ pseudo-headers ┬ grpc-timeout: 9873m ┬ te, content-type, metadata ┬ x-request-id: … ┐
     └ the same bytes ┴─────── read ────────┴────── the same bytes ──────┴───── read ──────┘
 
-The comparison always starts at the beginning of a field, so equal bytes mean equal fields while the dynamic table is
-unchanged. A binary search finds the fields that differ. The next block usually differs in the same fields, so their
-positions are kept and tried first.
+A binary search over the two blocks finds the fields that differ, and the other fields are taken from the earlier
+result. That is safe because each comparison starts at the beginning of a field: from there, equal bytes mean equal
+fields, as long as the dynamic table is unchanged. The next block usually differs in the same fields, so their positions
+are kept and tried first.
 """
 
 from __future__ import annotations

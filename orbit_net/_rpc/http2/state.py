@@ -5,8 +5,9 @@ are::
 
     OPEN → DRAINING → CLOSED
 
-Only clients open streams, so each side has its own transition table (RFC 9113 §6.8): a server's GOAWAY stops new
-streams, and a client's changes nothing. A missing key is an illegal transition.
+The client and the server each have their own table of transitions between these phases, because only clients open
+streams: a server's GOAWAY stops new streams, while a client's changes nothing (RFC 9113 §6.8). A transition that is not
+in the table is illegal.
 
 A new stream may cross a draining server's first GOAWAY::
 

@@ -6,8 +6,8 @@ gRPC allows fewer frame sequences than RFC 9113 §5.1. Each direction has its ow
     response   Headers Message* Trailers | Trailers     (server → client; 1xx headers before it are skipped)
 
 Each direction has a :class:`Phase`, and each frame is an :class:`Input`. The tables hold every legal transition. A
-missing key is a local protocol error when sending, and the peer's when receiving. A stream is closed when both
-directions are ``DONE`` or either side resets it.
+frame without a transition is a protocol error: a local one if we try to send the frame, and the peer's if we receive
+it. A stream is closed when both directions are ``DONE`` or either side resets it.
 """
 
 from __future__ import annotations

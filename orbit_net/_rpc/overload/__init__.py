@@ -4,6 +4,6 @@
 
 - ``start_queue``, ``limits`` and ``adaptive_limit`` decide. They do no I/O, and take the time as an argument.
 - ``pacer`` drives the start queue from the event loop, and ``work`` times the steps of one call.
-- ``thread_queue`` applies the same rule to the calls that wait for a handler thread.
+- ``thread_queue`` sheds the calls that have waited too long for a handler thread, by the same rule as the start queue.
 - ``shedding`` has the status of a shed call, and the services that are exempt.
 """

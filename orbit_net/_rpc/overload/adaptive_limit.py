@@ -13,18 +13,20 @@ The idea
 Infer the queue from latency, and then test the inference. The *baseline* is the latency of the fastest call, and any
 latency above it counts as time in the queue.
 
-1. **Infer.** A queue makes calls slow before it makes them late, and it makes all of them slow. So the limit starts
-   when no call is fast any more, some are slow, several have missed their deadlines, and concurrency has grown
-   meanwhile. An outage, a long poll or a long tail does not look like that.
+1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. So a limit on
+   concurrency starts only when four signs come together: no call is fast any more, some are slow, several have missed
+   their deadlines, and concurrency has grown meanwhile. An outage, a long poll or a long tail of latencies does not
+   show all four.
 2. **Rule out a jump.** If a backend suddenly slows, its first slow calls have had few others ahead of them, so no queue
    explains their latency. That latency becomes the new baseline, and no limit starts.
-3. **Limit.** The first limit is the concurrency at which calls last took about half as long. From there it is steered
-   like any :class:`RunningLimit`.
+3. **Limit.** The limit starts at the concurrency at which calls last took about half as long as they do now. From there
+   it is adjusted like any :class:`RunningLimit`.
 4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a
    quarter and latency has not halved, the backend itself has become slow. The limit ends, and that latency is the new
    baseline.
-5. **Try again.** Calls may do nothing but time out after a limit has ended. If the backend then recovered, its queue
-   would hide that. So if a limit has helped a method before, the method gets a limit again after a while.
+5. **Try again.** After a limit has ended, all calls may keep timing out. The backend could then recover unnoticed,
+   because its long queue would still make every call late. So if a limit has helped a method before, the method gets a
+   limit again after a while.
 
 An example
 ----------

@@ -11,8 +11,9 @@ too.
 The idea
 --------
 
-Require both signs together, and repeatedly. The only evidence of overload is a series of calls that have missed their
-deadlines after spending nearly all of their time in a queue. The rule that then applies depends on the queue:
+Require both signs, long waits and timeouts, in the same calls and repeatedly. The only evidence of overload is a series
+of calls that have missed their deadlines after spending nearly all of their time in a queue. The rule that then applies
+depends on the queue:
 
 - :class:`WaitLimit` is for a queue that we own, in which a call waits before it starts. It sheds the calls that have
   waited too long.

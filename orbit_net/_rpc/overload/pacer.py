@@ -3,12 +3,15 @@
     if pacer.is_open() or (ticket := await pacer.wait(name, arrived, timeout)):
         await Work(method(), pacer, name)
 
-While the loop is busy, a callback runs once in each of its passes. It renews the allowance, and wakes the tasks of the
-next round. It stops once the allowance is full and no work waits, so an idle loop has no task, timer or callback. If
-all waiting calls belong to booked methods, the callback stops too, and a task sleeps until one of them may start.
+While the loop is busy, a callback runs once in each of its passes. The callback renews the *allowance* (the time that
+starting calls may use), and wakes the next batch of waiting tasks. It stops once the allowance is full and no work
+waits, so an idle loop has no task, timer or callback.
 
-Every point in time comes from the loop's clock, which also holds the deadlines. The stopwatch only measures the length
-of steps and passes, because some loops update their clock just once per pass.
+The callback also stops if all waiting calls are held back by :mod:`.spacing`, which lets them start only at a later
+time. A task then sleeps until the first of them may start.
+
+The pacer uses two clocks. Every point in time comes from the loop's clock, as deadlines do. The durations of steps and
+passes come from a separate *stopwatch*, because some loops update their clock just once per pass.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The problem
 -----------
 
-The allowance of the start queue covers a call up to its first await, which is not enough for this handler::
+The start queue limits how much time calls spend up to their first await. That is not enough for this handler::
 
     async def render(self, request):
         rows = await database.fetch(request.query)  # 50 ms
@@ -16,8 +16,9 @@ overload, each such pass would collect a larger batch for the next.
 The idea
 --------
 
-A starting call *books* time on the event loop: as much as the method's recent calls have computed after an await. The
-next call of that method waits while more than 30 ms are booked. Calls that start apart also resume apart.
+When a call starts, it reserves (*books*) time on the event loop: as much as the method's recent calls have spent
+computing after an await. The next call of that method waits while more than 30 ms of booked time lie ahead. The calls
+thus start at intervals, and so they also resume at intervals.
 
 An example
 ----------
@@ -40,8 +41,8 @@ calls' computation anyway. If the prediction is wrong, four bounds limit the har
 - Only a call's first computing step counts. So a long computation that yields regularly books just one of its slices.
 - A call that ends without computing returns its booking, and lowers the predicted cost. A single expensive call does
   not raise the predicted cost.
-- Spacing lasts 0.25 s. After that it continues only while the method keeps the loop about half busy. So long polls all
-  start soon, and so do calls that wait for a backend which has stopped responding.
+- After 0.25 s, spacing continues only while the method keeps the loop about half busy. So calls that only wait are not
+  held back for long, such as long polls, or calls to a backend that has stopped responding.
 """
 
 from __future__ import annotations

@@ -3,8 +3,9 @@
 The problem
 -----------
 
-An event loop runs everything that is ready in one pass. A ping, a Raft heartbeat or a save needs several passes. So if
-100 handlers of 20 ms start in one pass, the node is silent for 2 s.
+An event loop runs everything that is ready in one pass. Answering a ping, sending a Raft heartbeat or saving a state
+takes several passes, so long passes delay them all. If 100 handlers of 20 ms start in one pass, the node is silent for
+2 s.
 
 The idea
 --------
@@ -12,11 +13,12 @@ The idea
 Starting calls spend an *allowance* of time, which each pass of the loop renews. A call that finds the allowance used up
 takes a :class:`Ticket` and waits. When there is allowance again, the queue releases a batch of tickets: a *round*.
 
-Only passes renew the allowance, never a timer. So no call waits for the allowance while the loop is idle, and a frozen
-clock stops nothing.
+Only passes renew the allowance, never a timer. An idle loop runs its passes quickly, so a call does not wait for the
+allowance while the loop has nothing to do. And calls still start if the clock is frozen, as in some tests.
 
-The allowance covers a call up to its first await. :mod:`.spacing` handles methods that compute after an await: such a
-method can be *booked*, and rounds skip its tickets for that time.
+The allowance covers a call up to its first await. A method that computes after an await is handled by :mod:`.spacing`,
+which makes its calls start at intervals. Until such a method's next call may start, the method is *booked*, and rounds
+skip its tickets.
 
 An example
 ----------
@@ -33,9 +35,10 @@ that arrives meanwhile is answered between two calls.
 The cost
 --------
 
-Any order other than the loop's own delays some call. Two shares bound that delay:
+Because the queue reorders work, some calls finish later than they would without it. Two guaranteed shares bound that
+delay:
 
-- Queued work gets two thirds of the loop when other tasks are busy too.
+- Queued work gets two thirds of the loop's time when other tasks are busy too.
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.
 
 So queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue. ``docs/internals/overload.md``

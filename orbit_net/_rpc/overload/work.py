@@ -12,10 +12,12 @@ The idea
 :class:`Work` puts itself between the task and the handler's coroutine, and reads the stopwatch before and after each
 *step*, which is the code between two awaits. It uses the times in three ways:
 
-- The first step is charged to the allowance of :mod:`.start_queue`.
+- The duration of the first step is charged to the allowance of :mod:`.start_queue`: the time that starting calls may
+  use.
 - The first step that computes after an await gives :mod:`.spacing` the cost of the method.
-- Each step that computes after an await adds the time that it has waited for the loop to the call's ``lag``. If calls
-  miss their deadlines because of their lag, a :class:`RunningLimit` starts.
+- Each step that computes after an await may first have waited for the busy loop. That wait is added to the call's
+  ``lag``. If calls miss their deadlines because of their lag, a :class:`RunningLimit` starts to limit how many of them
+  run concurrently.
 
 The start queue delays only the first step. Later steps run when the event loop schedules them. Delaying those would
 change which of a handler's own timeouts fire, and would make the handler hold its locks for longer.
@@ -28,8 +30,8 @@ A handler parses its request for 1 ms, awaits a database, and then builds a repo
 1. The first step takes 1 ms from the allowance.
 2. The second step takes nothing from the allowance. It is longer than 0.5 ms, so it counts as computing, and its 20 ms
    become a sample of the method's cost.
-3. Suppose that the loop was busy, and that the task can have been ready for 60 ms before the second step. The call's
-   ``lag`` is then 60 ms, which :meth:`Work.finish` reports as time in a queue.
+3. Suppose that the loop was busy before the second step, so that the task may have waited up to 60 ms to resume. The
+   call's ``lag`` is then 60 ms, which :meth:`Work.finish` reports as time in a queue.
 """
 
 from __future__ import annotations

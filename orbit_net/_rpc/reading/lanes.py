@@ -1,15 +1,15 @@
 """The order in which the expensive messages of one event loop are decoded.
 
 Decoding many messages concurrently would finish none of them sooner, and would need the memory of all. So a *lane*
-decodes one message at a time. There is a lane for each class of sizes, so that 200 kB of rows do not wait for another
-client's 4 MB.
+decodes one message at a time. Each range of message sizes has its own lane, so that a message of 200 kB does not wait
+for another client's message of 4 MB.
 
 Within a lane, peer addresses take turns, and so do the connections of one address. For example, the messages A1, A2 and
 A3 of one host are waiting, and then B1 arrives from another host. They are decoded in the order A1, B1, A2, A3.
 
-A program may receive with a short timeout, again and again. Each timeout cancels the wait, so its message would rejoin
-the queue at the back and never reach the front. Messages whose wait was cancelled therefore have a separate queue,
-ordered by age, which gets every other turn.
+A program may poll for a message, by receiving with a short timeout again and again. Each timeout cancels the message's
+wait in its lane. If the message then rejoined the lane at the back, it would never reach the front. So messages whose
+wait was cancelled go into a separate queue, ordered by age, and the lane takes every second message from there.
 """
 
 from __future__ import annotations

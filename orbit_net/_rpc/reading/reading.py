@@ -30,9 +30,9 @@ a class with a hook     the attempt continues to the end, because the program's 
 Cancellation
 ------------
 
-A reading keeps its progress when its task is cancelled. Otherwise a program that polls with a short timeout would never
-get a large message. If the program does not receive again, the next message in the lane finishes the interrupted
-decoding before it starts its own.
+A reading keeps its progress when its task is cancelled. If it started over each time, a program that polls with a short
+timeout would never get a large message. The program may also never receive again. So that the interrupted decoding does
+not block its lane, the reading of the next message in that lane finishes it, and then decodes its own message.
 """
 
 from __future__ import annotations

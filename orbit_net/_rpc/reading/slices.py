@@ -7,12 +7,15 @@ slice, and the decoder blocks while the loop runs::
     loop     advance() ......... other tasks   advance() ......... other tasks
     thread             slice 1                           slice 2
 
-A thread that ran freely would make the loop wait 5 ms for the GIL after each system call. Overload control would not
-see the thread's work, because it only times the steps of a call. And a virtual clock would skip ahead, because the loop
-would seem idle.
+The two threads alternate because a decoder that ran in parallel would cause three problems:
 
-A slice can end only when the decoder reports its work. Some code, such as another library's parser, reports nothing for
-a long time. The loop then stops waiting after 20 ms, and the two threads share the GIL as threads usually do.
+- The loop would wait 5 ms for the GIL after each system call.
+- Overload control would not see the decoder's work, because it only times the steps of a call.
+- A virtual clock would skip ahead, because the loop would seem idle.
+
+There is one exception to the alternation. A slice can end only when the decoder reports its work, and some code, such
+as another library's parser, reports nothing for a long time. After 20 ms the loop therefore stops waiting for the
+slice, and the two threads share the GIL as threads usually do.
 """
 
 from __future__ import annotations

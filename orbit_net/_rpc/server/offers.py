@@ -1,7 +1,8 @@
 """The messages of ``send_nowait`` and ``broadcast`` that wait for a call's hooks, or for an earlier send.
 
-A hook runs after ``send_nowait`` or ``broadcast`` has returned. It may change the message, or look up the current call.
-So the hooks of each call get their own copy of the message, and run in that call's context.
+The hooks (an interceptor's ``on_send``) run only after ``send_nowait`` or ``broadcast`` has returned. A hook may change
+the message, or look up the current call. So the hooks of each call get their own copy of the message, and run in that
+call's context.
 """
 
 from __future__ import annotations

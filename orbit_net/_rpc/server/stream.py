@@ -1,6 +1,7 @@
 """The interface between a server call and the protocol and transport that carry it.
 
-Native gRPC uses the HTTP/2 stream itself. The other protocols use the adapters of :mod:`.web.protocols`.
+For native gRPC, the HTTP/2 stream implements this interface directly. The other protocols use the adapters of
+:mod:`.web.protocols`.
 """
 
 from __future__ import annotations

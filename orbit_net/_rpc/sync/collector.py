@@ -1,7 +1,9 @@
 """Keeps most garbage collections out of the loop's thread.
 
-CPython collects in whichever thread allocates the object that crosses a threshold, and the loop allocates most of them.
-A finalizer there delays all calls, and deadlocks if it needs a lock that a waiting caller holds.
+CPython runs a garbage collection in whichever thread allocates the object that crosses a threshold. That is usually the
+event loop's thread, which allocates most objects. But a finalizer that runs in that thread delays all calls, and
+deadlocks if it needs a lock that a blocked caller holds. So when a collection is nearly due, the calling thread
+triggers it itself.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """A background thread with an event loop, which runs the operations of :mod:`orbit_net.sync`.
 
 A caller may be interrupted between any two instructions, by a signal handler, a finalizer or an exception from another
-thread. So it takes no lock and changes no shared state: it appends to a queue, writes a byte to a socket, and waits.
+thread. An interruption must not leave a lock held or shared state half changed. So a caller takes no lock, and does
+only three things: it appends its operation to a queue, wakes the loop by writing a byte to a socket, and waits.
 
 anyio's blocking portal is not used for three reasons: a call through it costs two to three times as much, one
 KeyboardInterrupt stops it for all callers, and in a forked process it waits forever for a thread that does not exist.

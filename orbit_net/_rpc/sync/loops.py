@@ -1,8 +1,8 @@
 """The event loops of :mod:`orbit_net.sync` in this process: which one a caller uses, and their end at exit and fork.
 
 Nearly all calls use the main loop. The exception is a call from a finalizer, which runs in whichever thread the garbage
-collector interrupts. That may be the main loop's own thread, or a thread for which the main loop waits. A call from
-there would deadlock on the main loop, so it uses an additional loop.
+collector interrupts. That may be the main loop's own thread, or a thread for which the main loop waits. If the
+finalizer's call then waited for the main loop, it would deadlock. So such a call uses an additional loop.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Starts the background thread of the blocking API: a native one, or a greenlet under gevent or eventlet.
 
-Everything in :mod:`threading` is looked up when it is used, because patching may come after this module's import.
+Everything in :mod:`threading` is looked up when it is used, because gevent or eventlet may patch :mod:`threading` after
+this module is imported.
 """
 
 from __future__ import annotations

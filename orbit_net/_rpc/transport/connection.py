@@ -1,8 +1,12 @@
 """Performs the I/O of one HTTP/2 connection, with a reader and a writer task around the sans-IO state machine.
 
-Callers only enqueue, because cancelling a write would tear a frame and break every call on the connection. The reader
-waits only for bytes, for a busy event loop and, under a flood of control frames, for the writer. When either task ends,
-the connection closes and all open streams fail.
+Calls only queue their frames for the writer. If a call wrote to the socket itself, cancelling it could leave half a
+frame written, which would break every call on the connection.
+
+The reader waits for only three things: for bytes to arrive, for its share of a busy event loop, and, under a flood of
+control frames, for the writer to catch up.
+
+When either task ends, the connection closes and all open streams fail.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The timers of one connection: keepalive, idle time, maximum age, peer timeouts and shutdown.
 
-Only the end of a grace period stops a transfer that is making progress. All other timers count from the transfer's last
-progress. Progress means that the peer has sent something, or that :class:`Delivery` has seen our own bytes advance.
+A transfer that is making progress is not timed out, because the timers count from its last progress. The one exception
+is the end of a grace period, which closes the connection regardless. Progress means that the peer has sent something,
+or that :class:`Delivery` has seen our own bytes advance towards the peer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Bounds the time that received input takes in one pass of the event loop, and shares that time among connections.
+"""Limits how long each pass of the event loop spends on received input, and shares that time among connections.
 
 The problem
 -----------
@@ -23,15 +23,18 @@ happens to a later piece depends on when it comes:
 - After the window and in a later pass, it opens a new window and runs.
 - After the window but still in the same pass, it waits, unless it is small (see ``_GRACE`` and ``_SPARE``).
 
-So a loop with short passes pays one callback per window, an idle loop pays nothing, and a frozen clock delays nothing.
+The queue therefore costs little. A loop with short passes runs one extra callback per window, and an idle loop runs
+none. No piece waits for a timer, so input is processed even if the clock is frozen.
 
-Waiting pieces run in *rounds*. A pass has at most one round, and each round has a window of its own. After a long
-round, a few passes have none. A call needs several passes, and would otherwise be delayed by a round in each of them.
+Waiting pieces run in batches, called *rounds*. A pass has at most one round, and each round has a window of its own.
+After a long round, the next few passes have no round. A call needs several passes to finish, and this gap keeps it from
+being delayed by a long round in every one of them.
 
-Rounds take the pieces in the order of weighted fair queueing. Each piece gets a *tag*: its size plus the bytes of its
-connection that come before it, counted from a common starting point. The lowest tag goes first. So a small piece
-overtakes large ones, and a connection's backlog delays mostly that connection. Tags count bytes and not time, because
-the time of a piece is not known before it has run, and the queue does not see when the piece ends.
+Rounds take the pieces in the order of weighted fair queueing. Each piece gets a *tag*, which is its position in the
+order. The tag is a starting point that all connections share, plus the bytes that wait ahead of the piece on its own
+connection, plus the piece's own size. The lowest tag goes first. So a small piece overtakes large ones, and a
+connection's backlog delays mostly that connection. Tags count bytes and not time, because the time of a piece is not
+known before it has run, and the queue does not see when the piece ends.
 
 An example
 ----------
@@ -48,16 +51,17 @@ The length of a round
 ---------------------
 
 If other tasks make the passes long, rounds get longer too, so that input keeps its share of the loop. There is one
-exception: rounds do not grow while many connections wait here and calls also wait in the pacer. The other tasks are
-then mostly the calls that earlier rounds have read. Rounds and passes would lengthen each other, until heartbeats came
-too late.
+exception: rounds do not grow while many connections wait in this queue and calls also wait to start (in the pacer, see
+below). In that situation, the other tasks are mostly the calls that earlier rounds have read. A longer round would read
+more calls, which would make the next pass and its round longer still, until heartbeats came too late.
 
 The pacer
 ---------
 
-The pacer is a separate queue. It orders the starts of calls mostly by age, and takes their waits as evidence for
-shedding. The fair queue sheds nothing. Each waiting piece is a task, so the limits on connections and streams bound
-this queue. ``docs/internals/overload.md`` shows how the two queues work together.
+The *pacer* is a separate queue, in which calls wait to start after their input was read. It starts them mostly by age,
+and sheds calls if their waits show overload. The fair queue never sheds anything. Its length is bounded all the same:
+each waiting piece is a task of a connection or a stream, and the numbers of both are limited.
+``docs/internals/overload.md`` shows how the two queues work together.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Connections of a process that may be frozen between calls, as a serverless function or a laptop is.
 
-The first call after a freeze can run before the event loop has polled a socket or a timer. It must not be written to a
-connection that the peer has closed meanwhile, or that its idle timeout or keepalive would have ended.
+The first call after a freeze can run before the event loop has polled a socket or a timer. At that moment a connection
+may look usable although the peer has closed it during the freeze, or although its idle timeout or keepalive is overdue.
+So the call is held back until the connection has caught up with its input and its timers.
 """
 
 from __future__ import annotations

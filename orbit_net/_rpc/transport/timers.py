@@ -1,8 +1,10 @@
 """The deadlines of many calls, kept in one heap and served by one task.
 
-A cancel scope for each operation would cost more than a small call. A single scope for the whole call would have to
-stay open while the program's code runs, and would corrupt the stack of scopes. When a deadline expires, its target's
-``expire()`` is called.
+When a deadline expires, the task calls ``expire()`` on the object that the deadline was set for.
+
+Cancel scopes are not used for deadlines. A scope for each operation would cost more than a small call. A single scope
+for the whole call would have to stay open while the program's own code runs, and would corrupt the task's stack of
+scopes.
 """
 
 from __future__ import annotations

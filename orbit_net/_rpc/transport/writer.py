@@ -1,7 +1,11 @@
 """The task that writes an HTTP/2 connection's queued frames to its socket. gRPC calls never write directly.
 
-One task writes everything queued since its last write. On a quiet connection, frames are instead written inline with
-one non-blocking system call, and the task sends any remainder. On a busy one, parts of a batch are written inline too.
+Normally the writer task writes, as one batch, everything that was queued since its last write. In two cases, the code
+that queues a frame writes *inline* instead, with one non-blocking system call:
+
+- On a connection with few streams, to avoid waking the task. The task sends whatever the socket has not accepted.
+- On a busy connection, when the task has been woken but has not run yet, and enough frames have accumulated to send a
+  part of its batch early.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The table of ``orbit-net`` commands, which lets the help list them without importing them.
 
-A command's module defines one of the following, and needs the extra ``cli`` unless it is marked as plain:
+A command needs the extra ``cli``, unless its entry in the table has ``is_plain``. The command's module defines one of
+the following:
 
 ``run``
     a function with typer's annotated parameters, whose docstring is the help. A dataclass parameter becomes one

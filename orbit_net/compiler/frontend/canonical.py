@@ -1,6 +1,7 @@
 """Re-encodes a file descriptor as protoc encodes it, so that generated code does not depend on the compiler.
 
-buf writes the fields of options in another order, and its images keep the options with source retention.
+buf's descriptors differ from protoc's in two ways. buf writes the fields of options in another order. And its images
+keep the options that are declared with source retention, which protoc strips.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Finds Orbit's own ``.proto`` files, which are installed beside their classes in ``orbit_net.proto``.
 
-Other built-in imports are generated again in each output folder. Orbit's files are not, because the converters and
-stubs of the cluster layer accept only the installed classes. Generated code refers to the installed classes instead. A
-file of the project, or one in a descriptor set, takes precedence and is generated like any other.
+When a project imports another ``.proto`` file that comes with the compiler, that file's classes are generated into the
+project's output folder. Orbit's files are the exception: generated code refers to their installed classes, because the
+converters and stubs of the cluster layer accept only those.
+
+If the project or a descriptor set has its own copy of an Orbit file, that copy takes precedence, and is generated like
+any other file.
 """
 
 from __future__ import annotations

@@ -1,12 +1,16 @@
 """Decides whether and when a turn of one actor may start. Ordinary and re-entrant turns pass the same three checks.
 
-1. The quarantine rejects a method that has recently cost the node its lease (:meth:`Admission.is_backed_off`).
-2. On a busy event loop, the turn waits for the pacer, which may shed it (:meth:`Admission.wait`).
-3. The limit on the running calls of its method may shed it (:meth:`Admission.work_of`).
+1. The quarantine rejects a method that has recently blocked the event loop until the node lost its lease
+   (:meth:`Admission.is_backed_off`).
+2. On a busy event loop, the turn waits until the pacer starts it, or sheds it because of overload
+   (:meth:`Admission.wait`).
+3. The turn may be shed if too many calls of its method are running (:meth:`Admission.work_of`).
 
-The two kinds differ only in where they wait. An ordinary turn stays at the head of the mailbox, and a re-entrant one
-waits in its own task. On a healthy node the first two checks need no call of this class, so each caller first tests
-``quarantine.entries`` and ``pacer.is_open()``.
+Ordinary and re-entrant turns differ only in where they wait. An ordinary turn stays at the head of the mailbox, and a
+re-entrant one waits in its own task.
+
+On a healthy node, checks 1 and 2 always pass. To save two method calls, the code that starts a turn first tests
+``quarantine.entries`` and ``pacer.is_open()`` itself.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """Paces an actor's method after its awaits too, when that is the only way to keep the node's lease.
 
-The pacer delays only starts. In a burst of methods that compute after an await, hundreds may have started before the
-first one computes, and would all resume in one pass of the event loop.
+The pacer normally delays only the start of a method. That is not enough for a burst of methods that await first and
+compute afterwards. Hundreds of them may start before the first one computes. They would all resume in one pass of the
+event loop, and delay the renewal of the lease. So once user code has run for 0.25 s in a pass, further methods wait for
+the pacer before they resume.
 
-When an await is held back in this way, a timeout around it does not fire. The exception is a sleep on trio, because
-trio ends a sleep by cancellation.
+While a method waits to resume, a timeout around its completed await does not fire. The exception is a timeout around a
+sleep on trio, because trio implements the end of a sleep as a cancellation.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The order of one caller's invocations of one actor: they start in the order sent, even while the actor moves.
 
-A *caller* is a node or a cluster client, with all its tasks and actors. Nothing here performs I/O or reads the clock,
-and nothing is added to the wire, so older nodes take part as they are.
+A *caller* is a node or a cluster client, with all its tasks and actors. The ordering adds nothing to the wire protocol,
+so it works with older nodes too. This module performs no I/O, and does not read the clock.
 
 The problem
 -----------
@@ -23,11 +23,11 @@ The rule
 --------
 
 **An invocation takes the same path as any earlier one that is still unanswered.** Only a response proves that an
-invocation has started, so a path can change only when nothing is on it. Both the caller and a forwarding node choose
-paths.
+invocation has started, so the path may change only when every invocation on it is answered. The rule applies to the
+caller, and also to each node that forwards invocations.
 
-The *caller* keeps a :class:`Line` for each actor that it is invoking. Each invocation has a :class:`Place` in that
-line::
+The *caller* keeps a :class:`Line` for each actor that it is invoking: its invocations of that actor, in order. Each
+invocation has a :class:`Place` in that line::
 
               ┌──────── nothing waits, and the route is known ───────┐
               │                                                      ▼
@@ -37,19 +37,21 @@ line::
 
 1. While invocations are sent and unanswered, a new one follows them, whatever the directory says by now. The old host
    forwards it behind them. The new invocation does not wait, so a move adds a hop and no delay.
-2. An invocation that cannot be sent waits at its place, and so do all later ones. The oldest looks up the route, and
-   then sends all that are ready, in one step of one task.
+2. An invocation that cannot be sent waits at its place, and so do all later ones. The oldest waiting invocation looks
+   up the route. Its task then sends all invocations that are ready, without an await between them.
 3. A rejected invocation returns to its place. The line waits for the responses on the old route before it takes a new
    one.
 
-A node that *forwards* keeps a :class:`Trail` for the invocations of an actor that have come the same way:
+A node that *forwards* keeps a :class:`Trail` for each group of invocations that it forwards to one actor, and that have
+reached it along the same path:
 
-4. While forwarded invocations are unanswered, the next one follows them, even if the actor is here by now.
+4. While forwarded invocations are unanswered, the next one follows them, even if the actor has meanwhile moved to the
+   forwarding node.
 5. Once one is rejected, those that were sent behind it are rejected too, since they would run before its retry.
 
-Invocations have come the same way if they have the same sender and the same count of ``attempts``. A line gives all
-invocations on one route the same count, and each node that forwards them adds one. Callers that use the same gateway
-may share a trail, which does no harm. The count has two purposes:
+A node takes invocations to have come along the same path if they have the same sender and the same count of
+``attempts``. A line gives all invocations on one route the same count, and each node that forwards them adds one.
+Callers that use the same gateway may share a trail, which does no harm. The count has two purposes:
 
 - Stale caches may send an invocation round a loop of nodes. Its count is higher in each lap, so it meets a new trail,
   and leaves the loop as soon as the caches allow.
@@ -69,47 +71,53 @@ and invocation 4 goes directly to B.
 Calls without a line
 --------------------
 
-An invocation of a local actor is usually alone in its line and succeeds, so it is sent without one. Its line and its
-place are created as soon as they matter: when a second invocation of that actor starts, or when the first has another
-outcome than a result. They then have the state that they would have had from the start.
+As an optimization, an invocation of a local actor starts without a line, since it usually is the only one in flight and
+succeeds. The line and the invocation's place are created as soon as they matter: when a second invocation of that actor
+starts, or when the first one ends with anything but a result. Both are created in the state that they would have
+reached if they had existed from the start.
 
 Leaving a detour
 ----------------
 
-A caller that always has an invocation in flight would follow rule 1 for ever, and keep using the old host. So the line
-pauses ``_DETOUR`` seconds after a response has shown that the actor is elsewhere: it holds new invocations until the
-sent ones are answered. The pause also empties the trails on the old route. It costs only about one round trip, because
-the held invocations would have been queued behind the sent ones anyway. If the responses stop during the pause, the
-line sends along the old route after all, and pauses again later.
+A caller that always has an invocation in flight would follow rule 1 for ever, and keep using the old host. So once a
+response has shown that the actor has moved, the line keeps the old route for only ``_DETOUR`` more seconds. It then
+*pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
+
+The pause also empties the trails on the old route. It costs only about one round trip, because the held invocations
+would have been queued behind the sent ones anyway. If responses stop arriving during the pause, the line sends the held
+invocations along the old route after all, and pauses again later.
 
 When a host fails
 -----------------
 
-The rule is for planned moves. A frozen or partitioned host never answers, and its invocations stay open for seconds
-after the actor has a new host. So on evidence of a failure, those invocations become *overdue*: later ones neither
-follow them nor wait for them. The evidence depends on the caller:
+Following unanswered invocations works only for planned moves. A frozen or partitioned host never answers, and its
+invocations stay open for seconds after the actor has a new host. So on evidence of a failure, those invocations become
+*overdue*: later ones neither follow them nor wait for them. The evidence depends on the caller:
 
-- A node sees a peer stop without draining, as when the peer's lease ends. The node marks its invocations to that peer
-  as overdue, and drops its trails to it. It may also have to reject an invocation that was queued for the peer. That
-  rejection ends in the text ``UNDRAINED``, on which the sender marks its own invocations as overdue.
-- A client sees a timeout on the link to a gateway, and then no response on that link for a moment.
+- For a node, the evidence is that a peer stops without draining, as when the peer's lease ends. The node marks its own
+  invocations to that peer as overdue, and drops its trails to that peer. If the node was about to forward another
+  caller's invocation to that peer, it may have to reject the invocation. The rejection's text then ends in
+  ``UNDRAINED``, which makes that caller mark its invocations as overdue too.
+- For a client, the evidence is a timeout on its link to a gateway, after which no response arrives on that link for a
+  moment.
 
-A killed host refuses connections until its lease ends. Meanwhile the oldest invocation fails most often, so its backoff
-grows longest, and would hold up the whole line. So when a later invocation is ready to be sent, the backoffs of the
-earlier ones end within ``_BACKOFF_HOLD`` seconds.
+A killed host refuses connections until its lease ends. Meanwhile each invocation is retried with a growing backoff. The
+oldest invocation has failed most often, so its backoff grows longest, and would hold up the whole line. So when a later
+invocation is ready to be sent, the backoffs of the earlier ones end within ``_BACKOFF_HOLD`` seconds.
 
 What is not ordered
 -------------------
 
 - Invocations that are overdue on a failed host. If they are repeated, they follow those that ran meanwhile.
-- Invocations that are meant to overtake a mailbox have no line: re-entrant methods, the calls within a transaction, and
-  the runtime's own. An earlier invocation may be waiting for them, so holding them could deadlock.
+- Invocations that are meant to overtake a mailbox: those of re-entrant methods, those within a transaction, and the
+  runtime's own. They have no line. An earlier invocation may be waiting for them, so holding them could deadlock.
 - An invocation that the actor's node rejects for overload leaves its line. Later ones may have been accepted already,
   and its backoff must not hold up methods that do have capacity.
 - A turn that has run and is repeated, after a transaction conflict or a stale save, follows those that ran meanwhile.
-- Invocations that outlast the wait of rule 3, which is limited. An unanswered invocation may be a long poll of a method
-  that the caller does not know to be re-entrant. It may also be on a node whose failure the caller cannot see. The
-  limit only has to cover the time to reach the new host's mailbox, and not the time in that mailbox.
+- Invocations that are still unanswered when a line stops waiting for its old route (rule 3). That wait has a time
+  limit, because a response may never come: the invocation may be a long poll of a method that the caller does not know
+  to be re-entrant, or its node may have failed unnoticed. To keep the order, the wait only has to last until the
+  invocation has reached the new host's mailbox, and not until it has run.
 """
 
 from __future__ import annotations

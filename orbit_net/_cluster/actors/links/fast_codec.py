@@ -4,8 +4,11 @@ One such message nests nine protobuf messages, and building them dominates its c
 canonical layout: each field once, in order, with minimal lengths. Anything else uses the general codec, with the same
 result (``tests/cluster/actors/links/test_wire_message.py`` compares the two).
 
-It saves 29 % of the instructions of a whole plain call, 18 % of a durable one on SQLite, and 6 % if that has a state of
-50 objects (client and node together, counted by cachegrind).
+Counted by cachegrind for client and node together, this codec saves these shares of a whole call's CPU instructions:
+
+- 29 % for a plain actor;
+- 18 % for a durable actor on SQLite;
+- 6 % for a durable actor on SQLite whose state has 50 objects.
 """
 
 from __future__ import annotations

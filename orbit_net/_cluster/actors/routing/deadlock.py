@@ -3,9 +3,9 @@
 A chain of nested invocations that returns to one of its own actors is rejected when it is sent (:mod:`chain`). This
 module handles two chains that block each other, as when A's method invokes B while B's method invokes A.
 
-Every such cycle has an actor that waits for an invocation of its own, while another actor's invocation is queued in its
-mailbox. A node with such an actor collects the wait-for graph from its peers. To break a cycle, a queued invocation is
-rejected. That invocation has not run, so it may be retried.
+In every such cycle, some actor is waiting for an invocation that it has made, while an invocation from another actor is
+queued in its mailbox. A node that hosts an actor in this situation collects the wait-for graph from its peers, and
+looks for a cycle. To break a cycle, a queued invocation is rejected. That invocation has not run, so it may be retried.
 """
 
 from __future__ import annotations

@@ -2,18 +2,20 @@
 
 Actors are placed by rendezvous hashing. The *primary* of an actor is the node that the hash selects when all listed
 nodes are active. Any other node that hosts it, because the primary has left or is full, is a *stand-in*. Nodes may
-disagree about who is active, so the hash alone cannot keep an actor from running twice. These rules do:
+disagree about who is active, so the hash alone cannot keep an actor from running twice. The following rules prevent a
+second activation:
 
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other for the same actor, the one with the higher hash wins.
-2. A stand-in queries every peer. A primary skips a peer that has reported that it is not a stand-in for any actor. It
-   queries that peer again once the peer has queried it for one of the primary's actors. So a stable cluster sends no
-   queries.
+2. A stand-in queries every peer. A primary need not query a peer that has reported that it is not a stand-in for any
+   actor, so a stable cluster sends no queries. That report stops counting when the peer itself sends a query about one
+   of the primary's actors, since the peer may then become a stand-in.
 3. When a primary returns, its stand-ins deactivate its actors. By rule 1, the primary activates each actor only after
    that deactivation.
 
-A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed or be
-partitioned, which cannot be told apart: it is presumed dead after ``_TRIES`` timeouts.
+A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed, or
+may only be partitioned. A node cannot distinguish the two, and presumes the peer dead after ``_TRIES`` queries have
+timed out.
 """
 
 from __future__ import annotations

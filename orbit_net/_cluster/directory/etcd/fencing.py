@@ -1,11 +1,12 @@
 """Computes actor fencing tokens that keep growing when etcd is restored from a backup or rebuilt. No I/O.
 
-A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so the order
-of tokens depends on no clock while the directory lasts.
+A token is the revision of the actor's key plus an offset that is stored in the directory. Both numbers only grow, so as
+long as etcd keeps its data, the order of tokens depends on no clock.
 
-A restore sets the revision and the offset back. To survive that, a node also raises the offset when it places or claims
-an actor. It keeps the *level*, which is the offset plus the current revision, close to the wall clock in microseconds.
-After a restore the level is behind the clock, so the next update lifts it above every token that was issued before.
+Restoring etcd sets both the revision and the offset back, so tokens could repeat. To prevent that, the offset follows
+the wall clock. When a node places or claims an actor, it raises the offset as needed to keep the *level* (the offset
+plus etcd's current revision) close to the time in microseconds. After a restore, the level is behind the clock. The
+next update of the offset therefore lifts the level above every token that was issued before the restore.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Reads of the directory that need no round of Raft, and are never older than what this node has already seen.
 
-A *serializable* read is served from one member's copy of the keys, so it is a true state of the directory at some past
-revision. A node accepts it only if that revision is at least its *floor*: the highest revision in the responses and
-watch events about actors that it had received when it sent the read. This is session consistency: a node reads its own
-writes, and its reads are monotonic. A read below the floor is discarded, and the caller uses Raft instead.
+A *serializable* read is served from one etcd member's copy of the keys, so it is a true state of the directory at some
+past revision. To avoid going back in time, each node tracks its *floor*: the highest revision that it has seen in
+responses and watch events about actors. The node accepts the result of a read only if its revision is at least the
+floor at the time when the read was sent. This is session consistency: a node reads its own writes, and its reads are
+monotonic. A read below the floor is discarded, and the node reads again through Raft.
 
 A first call
 ------------
@@ -18,24 +19,27 @@ Node C calls an actor that hashing gives to B. Then D calls it::
 Why a stale read is safe
 ------------------------
 
-*For finding an owner*, it is as good as an entry of the owner cache: a node that receives a call never takes the
-sender's word, and forwards the call if it has no claim. After such a detour or a failure, the lookup uses Raft.
+*For finding an owner*, a stale read is no worse than a stale entry of the owner cache. A node that receives a call
+checks for itself that it owns the actor, and forwards the call if it does not. After a call was forwarded or has
+failed, the next lookup reads through Raft.
 
-*For a claim*, B must know that a key which had its lease at a past revision still has it. Placement writes only absent
-keys, so the key would have to be deleted first, and the nodes delete it in two ways:
+*For claiming an actor*, B has read that the actor's key was attached to B's lease at a past revision, and must know
+that it still is. Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The
+nodes delete it in two ways:
 
 1. B's lease ends. B stops using a lease before it can expire, and before B revokes it: see ``Incarnation``.
-2. B releases the actor. The response to that raises B's floor, and a claim first completes a release whose response was
-   lost. So each read that B accepts afterwards includes the deletion::
+2. B releases the actor. etcd's response to the release raises B's floor. If that response was lost, B completes the
+   release before it claims the actor again. So each read that B accepts afterwards includes the deletion::
 
        B  releases the actor                 revision 42, which is now B's floor
        A  is assigned the actor, and runs it revision 43
        B  reads from a member at 41          "my lease", but below the floor: discarded
        B  reads through Raft                 A's lease: B forwards the call
 
-If a third party deletes the key or revokes the lease, as an operator or a second process of the same name does, B may
-still claim the actor at the earlier revision. That equals a linearizable read with a slow response, and the same things
-limit it: the end of B's incarnation, and a fencing token that is lower than the next owner's.
+The exception is a third party that deletes the key or revokes the lease, such as an operator, or a second process with
+B's name. B may then still claim the actor at the earlier revision. The same can happen with a linearizable read whose
+response is slow, and the same two safeguards limit the harm: B's incarnation ends, and B's fencing token is lower than
+the next owner's.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """Estimates what a request would read, so that one that would stop the node is rejected before it runs.
 
-A range is read without yielding to the event loop, and a nested transaction of 60 kB can repeat that read 3,600 times.
-If the transaction also writes, every node applies it, and applies it again after each restart. The cost is checked
-before the request is proposed to Raft, so the check never changes how a log is applied.
+A small request can block a node for a long time: a range of keys is read without yielding to the event loop, and a
+nested transaction of 60 kB can repeat such a read 3,600 times. If the transaction also writes, it enters the Raft log,
+so it blocks every node, and does so again after each restart.
+
+The cost is checked before the request is proposed to Raft, so the check never changes how a log is applied.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The rules of a node's ``directory.protected``, which keep clients of the key space from stopping the cluster.
 
-The node that receives a client's request checks it, and then forwards it to the leader in its own name. That node may
-be behind the leader, so a rule should not depend on the stored keys. A protected key is therefore recognized by its
-prefix. A node's lease has no key yet when it is granted, so a protected lease is recognized by its ID, which comes from
-a reserved range.
+The node that receives a client's request checks it, and then forwards it to the leader in its own name. That node's
+copy of the keys may lag behind the leader's, so the rules avoid depending on stored keys:
+
+- A protected key is recognized by its prefix.
+- A protected lease is recognized by its ID, which comes from a reserved range. It could not be recognized by its keys
+  anyway, since a node's lease has none yet when it is granted.
 """
 
 from __future__ import annotations

@@ -3,12 +3,12 @@
 A file has these parts:
 
 1. The line ``orbit-net backup 1``, whose number is the format.
-2. ``StatePart`` messages. Each follows its length, in four bytes, little-endian.
+2. ``StatePart`` messages. Each is preceded by its length, as four little-endian bytes.
 3. A length of zero.
 4. The SHA-256 of everything before it.
 
-A backup with records of durable actors has format 2, and starts with those records. The new number keeps an earlier
-release from reading the file and skipping them. A backup without such records has format 1.
+A backup with records of durable actors has format 2, and starts with those records. An earlier release rejects format
+2, where it would otherwise read the file and silently skip those records. A backup without such records has format 1.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """Rejects invocations as not executed while a node is not in the actor directory, so that callers try another node.
 
-Such a node listens and identifies itself, but its lookups wait for a directory that it may never reach. An invocation
-that waited with them would time out, and its caller could not know that it has not run.
+A node that has not joined the directory already accepts connections and reports its ID. But to look up an actor's owner
+it must wait for the directory, which it may never reach. An invocation that waited for such a lookup would time out,
+and its caller could not know that it has not run.
 
 Only invocations that need a lookup are rejected: a node without a lease still forwards to the owners that it has
-cached. The router exempts senders without a node ID, such as ``orbit-net invoke`` and Orbit-RS, which do not retry.
+cached. Senders without a node ID, such as ``orbit-net invoke`` and Orbit-RS, do not retry, so the router exempts their
+invocations from this rejection.
 """
 
 from __future__ import annotations

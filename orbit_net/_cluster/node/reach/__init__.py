@@ -21,7 +21,8 @@ The nodes A, B and C have a lease of 10 s, and a firewall starts to block connec
 
 1. A and B each fail twice in a row to connect to C. From then on they place new actors on other nodes.
 2. C can still query A and B. Each response reports for how long connections to C have been failing.
-3. Both reports reach 10 s. C transfers Raft leadership if it has it, and deactivates the actors that A or B can host.
+3. A and B both report 10 s of failures, so C withdraws. C transfers Raft leadership if it has it, and deactivates the
+   actors that A or B can host.
 4. The firewall is repaired, and A and B report success. C takes work again 10 s later.
 
 ``docs/internals/reachability.md`` has the full rules, those for crashing nodes, and the reason for each number.

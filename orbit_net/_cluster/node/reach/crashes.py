@@ -1,10 +1,11 @@
 """Detects peers that keep crashing, from the directory's events. No I/O, and no clock.
 
-A node that stops on purpose is DRAINING before its registration ends. It announces that in the directory, or in a last
-query to its peers. Any other end of a registration is a crash.
+A node that stops on purpose announces the status DRAINING first, either in the directory or in a last query to its
+peers. If a node's registration in the directory ends without that announcement, the node counts as crashed.
 
 A peer that has crashed twice is on *probation* after its restart: it gets no actors while another node can take them.
-For example, a peer crashes, runs for 45 s, and crashes again. It must then stay up for twice that time, which is 90 s.
+For example, a peer crashes, runs for 45 s, and crashes again. Its probation ends once it has stayed up for twice as
+long, which is 90 s.
 """
 
 from __future__ import annotations

@@ -3,9 +3,11 @@
 A timeout alone proves nothing: this node may have been paused, or the peer may be busy. So a failure counts only if
 this node was running normally. It also matters at which stage the connection has failed:
 
-- A failed TCP connection counts. The peer's kernel accepts connections however slow the peer's process is.
+- A failed TCP connection counts. A busy peer cannot cause it, because the kernel accepts connections even for a slow
+  process.
 - A failed handshake may only mean that the peer's process is slow. It counts only if the peer itself reports that it
-  was running normally at the time. That happens behind a proxy that accepts connections and cannot forward them.
+  was running normally at the time. A healthy peer's handshakes fail, for example, behind a proxy that accepts
+  connections but cannot forward them.
 - Wrong credentials count, because slowness cannot cause them.
 """
 

@@ -1,8 +1,10 @@
 """Gives the work of an unreachable node to its peers.
 
-Only an actor's owner releases the actor, and only after deactivating it. So an actor has one activation at a time, even
-if the peers' reports are wrong. To get no new actors, the node removes their types from its registration. Nodes of
-every release understand such a registration.
+The unreachable node itself deactivates each actor, and only then releases it in the directory. Its peers never take an
+actor away. So an actor has one activation at a time, even if the peers are wrong about the node being unreachable.
+
+So that no new actors are placed on it, the node also removes the actor types from its registration in the directory.
+Nodes of every release understand such a registration.
 """
 
 from __future__ import annotations

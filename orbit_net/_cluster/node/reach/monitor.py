@@ -2,7 +2,8 @@
 
 Every node queries each peer periodically. When A queries B, the query tests whether A can reach B, and the response
 reports whether B can reach A. So an unreachable node learns of the fault over connections that it has opened itself.
-The directory could not carry those reports: if the Raft leader's port is blocked, no other node can write to it.
+The reports cannot go through the directory instead: if the blocked node is the Raft leader, no other node can write to
+the directory.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
 """Guards a node's state store: actors reach it only while it is known to be the cluster's store.
 
-A *check* reads the store's identity and compares it with the identity that this node has recorded, and with those that
-its peers have. It also reads some *witnesses*: records whose version this node knows. A version never decreases, so a
-lower one proves a rollback.
+The guard runs *checks*, which detect a wrong store and a store that has lost data. A check reads the store's identity,
+and compares it with the identities that this node and its peers have recorded. It also reads some *witnesses*: records
+whose version this node knows. A record's version never decreases, so a witness with a lower version proves that the
+store was rolled back.
 
 Checks run every second. A request to the store waits for a new check if the last check is old, or if any request has
-failed since. So after a failover of the store, a check runs before the first request. The last save before the failover
-is then still a witness, and the check notices if that save was lost.
+failed since the last check. So after a failover of the store, a check runs before the first request. The node's last
+save before the failover is one of that check's witnesses, so the check notices if the failover has lost it.
 """
 
 from __future__ import annotations

@@ -4,8 +4,9 @@
        ▲ ◀──denied, leader found───┘ ◀──denied, leader found───┘                 │
        └───────────────────── higher term, majority lost, removed ◀──────────────┘
 
-The driver calls ``step`` for each message and ``tick`` at a steady rate, then executes ``ready()`` while ``has_ready``.
-Sections (§) refer to the extended Raft paper by Ongaro and Ousterhout; "thesis" is Ongaro's dissertation.
+The driver calls ``step`` for each message and ``tick`` at a steady rate, and afterwards executes the work that
+``ready()`` returns, for as long as ``has_ready`` is true. Sections (§) refer to the extended Raft paper by Ongaro and
+Ousterhout; "thesis" is Ongaro's dissertation.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
 """Applies a transaction's operations to an actor's state, and detects an ``apply`` that forgot to return it.
 
-An ``apply`` that returns None may mean to delete the actor's data, since None is a valid state. It may also just lack
-its ``return``. If ``apply`` has changed its argument, the ``return`` is taken to be missing: nothing changes a state
-only to delete it. The exception is an ``apply`` that empties its argument. That may be part of a deletion, and leaves
-no data to lose.
+The program's ``apply`` function gets an actor's state, and returns the new state. A result of None is ambiguous:
+``apply`` may mean to delete the actor's data, or may just lack its ``return``. The state that was passed in decides:
+
+- If ``apply`` has left it unchanged, None means deletion.
+- If ``apply`` has emptied it, None means deletion too, since no data is left to lose.
+- If ``apply`` has changed it in any other way, the ``return`` is taken to be missing: no program changes a state only
+  to delete it.
 """
 
 from __future__ import annotations

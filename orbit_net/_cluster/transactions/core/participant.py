@@ -1,10 +1,11 @@
-"""The two-phase commit participants of a node as a sans-IO state machine: messages and time in, records and messages
-out.
+"""A node's two-phase commit participants as a sans-IO state machine: messages and time in, records and messages out.
 
 A participant logs a yes vote before it sends the vote, together with the state that the actor will have after a commit.
 Until the decision arrives, the actor is locked and the transaction is in doubt. If no decision arrives, the participant
-queries the coordinator. A bounded history of commits detects delayed duplicates, and transactions older than that
-history are rejected.
+queries the coordinator.
+
+To detect a delayed duplicate of a committed transaction, the participant keeps a bounded history of its commits. It
+rejects a transaction that is older than this history, since that one could be a duplicate too.
 """
 
 from __future__ import annotations

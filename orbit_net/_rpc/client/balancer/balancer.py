@@ -4,9 +4,12 @@
 
     resolver ──endpoints──▶ backends ──READY──▶ policy ──pick──▶ subchannel ──▶ stream
 
-A call waits in at most one queue. Without a backend it waits in the :class:`PickQueue`, and is picked again when a
-backend or the resolution changes. If its backend has no free stream it waits in that subchannel's queue, and is picked
-again if the connection fails or the backend is removed.
+A call waits in at most one queue.
+
+- If no backend is available, the call waits in the :class:`PickQueue`. The policy picks for it again when a backend or
+  the resolver's result changes.
+- If the picked backend has no free stream, the call waits in the queue of that backend's subchannel. The policy picks
+  for it again if the connection fails or the backend is removed.
 
 All decisions are synchronous. Background tasks run the timers, the resolver, health checks and load report streams.
 """

@@ -1,11 +1,13 @@
 """The FIFO queue of the calls that wait for a stream on any connection to one endpoint of a pool.
 
 A *member* is one of the pool's connections to the endpoint. While any member is connected, calls wait only in this
-queue. The oldest call gets the next free stream of any member, and further members are connected for the other calls.
+queue. The oldest call gets the next free stream of any member, and the pool connects further members for the calls that
+still wait.
 
-While no member is connected, each call is also *parked* in one member's own queue. There it starts a connection, fails,
-or waits for ready, as it would on a channel. When a member's state changes, the member reports that before it serves
-its own queue, and this queue then takes the parked calls back.
+While no member is connected, each call is also *parked* in one member's own queue. There the call behaves as it would
+on an ordinary channel: it triggers a connection attempt, and then fails or waits for ready. When a member's state
+changes, the member notifies this queue before it serves its own. This queue then takes the parked calls back, so that
+they are still served oldest first.
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@
           └───────────────────┴──────────────────┴──▶ the first response or fatal failure wins; the rest are cancelled
 
 Attempts have no tasks of their own, and the channel's timer starts them. When input arrives for an attempt, the
-connection's reader only wakes another task: the one that waits on the call, or the timer task if none does. The woken
-task reviews all attempts, and decides how the call continues.
+connection's reader task does not act on it, but wakes the task that is waiting on the call. If no task is waiting, it
+wakes the timer task. The woken task checks all attempts, and decides how the call continues.
 """
 
 from __future__ import annotations

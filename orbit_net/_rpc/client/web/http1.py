@@ -1,8 +1,10 @@
 """The web protocols over a bounded pool of HTTP/1.1 connections (RFC 9112).
 
-h11 parses the responses. Requests are written without h11, as the server's responses are: their headers are already
-validated, and validating them again would cost more than the rest of the call. A reader and a writer task own each byte
-stream.
+h11 parses the responses. Requests are written without h11, because their headers are already validated, and h11's
+second validation would cost more than the rest of the call. The server writes its responses without h11 for the same
+reason.
+
+Each connection has a reader task and a writer task, which do all of its I/O.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Makes a generated message class a dataclass when it is first used, so that a large API is quick to import.
 
-The class itself exists from the start, with its name, its annotations and its place in the pool. The attributes that
-take long to build are descriptors, and reading one replaces them all.
+The class itself exists from the start, with its name, its annotations and its entry in the message pool. The attributes
+that are slow to build start as placeholders (descriptors). When any placeholder is first read, all of them are replaced
+by the real attributes.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Makes setting a member of a oneof clear the others (protobuf's language guide, "Oneof Features").
 
-Fields stay plain attributes, so reading costs nothing. Only a class with a oneof of several members gets a
-``__setattr__``. Its constructor and decoders bypass that, because they assign every field anyway.
+Fields stay plain attributes, so reading costs nothing. The clearing is done by a ``__setattr__``, which a class gets
+only if it has a oneof with several members. The class's constructor and decoders bypass this ``__setattr__``, because
+they assign every field anyway.
 """
 
 from __future__ import annotations

@@ -4,8 +4,9 @@ Suppose that ``card`` and ``cash`` are members of one oneof, and ``card`` is set
 the class with the new ``cash`` first, and then the old ``card``. In a constructor the last member wins, so the change
 would be lost.
 
-``replace`` calls no hook. Nor can ``__dataclass_fields__`` be made to intercept it, because libraries such as msgspec
-need a plain ``dict`` there. So the constructor inspects the stack frame of ``replace`` to find out which member is new.
+``replace`` calls no hook that the class could use to correct this. A special mapping in ``__dataclass_fields__`` could
+intercept ``replace``, but libraries such as msgspec need a plain ``dict`` there. So the constructor inspects the stack
+frame of ``replace`` to find out which member is new.
 """
 
 from __future__ import annotations

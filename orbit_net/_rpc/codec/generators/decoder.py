@@ -1,7 +1,7 @@
 """Generates the Python source of a protobuf message's decoder: one pass in field order, then a loop over tags.
 
-The code does not bounds-check each value; an overrun is detected at its end. Invalid input raises an arbitrary
-exception, and ``explain`` then finds the cause.
+For speed, the generated code does not bounds-check each value, and detects an overrun only at the end of the message.
+On invalid input it may raise any exception, and ``explain`` then finds the cause.
 """
 
 from __future__ import annotations

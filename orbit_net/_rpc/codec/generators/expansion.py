@@ -1,4 +1,8 @@
-"""Bounds the memory of a small message, whose decoder counts nothing. An empty row of a wide class takes kilobytes."""
+"""Estimates the most memory that a small message can take once it is decoded, as a multiple of its encoded size.
+
+The decoder does not count its work for a small message, so the bound is derived from the message's class. It can be
+high: an empty message in a list takes two bytes on the wire, but kilobytes in memory if its class has many fields.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Generates the code by which the row loop (:mod:`.rows`) reads the fields of one row.
 
 In that code, ``row`` has the row's bytes, ``at`` is the position of the next tag, and ``tag`` is that tag's first byte.
-``cost`` adds up the blocks that the general decoder would take. Any exception makes the row a miss.
+``cost`` adds up the memory, in blocks of 64 bytes, that the general decoder would charge for the row. Any exception
+makes the row a *miss*, which the general decoder then reads instead.
 
 The code does not check each length against the end of its message. The position only grows, so a single comparison
 after the last field is enough: a position beyond the end is an overrun, and one before the end means an unread field.

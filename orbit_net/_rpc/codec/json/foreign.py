@@ -1,6 +1,7 @@
 """Builds the messages of Google's ``protobuf`` and Buf's ``protobuf-py`` from parsed ProtoJSON.
 
-Google's ``json_format`` is not used: it drops invalid base64, takes an array for a message, and counts no elements.
+Google's ``json_format`` is not used: it drops invalid base64, accepts an array where a message belongs, and does not
+limit the number of elements.
 """
 
 from __future__ import annotations

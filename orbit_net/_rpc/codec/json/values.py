@@ -1,7 +1,7 @@
 """Converts single protobuf values to and from ProtoJSON (https://protobuf.dev/programming-guides/json/).
 
-Readers raise :class:`Invalid` with the reason. Writers raise anything for a value that does not fit its field: the
-explanation is the same as for the binary format.
+Readers raise :class:`Invalid` with the reason. A writer may raise any exception for a value that does not fit its
+field. The cause is then found afterwards, in the same way as for the binary format.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Recognises the serializers of pure-Python google.protobuf and of proto-plus, and runs compiled code in their place.
 
-The compiled code never reports an error. If it fails, the serializer runs after all and raises what it always does.
+The compiled code never reports an error. If it fails, the original serializer runs instead, and raises its usual
+exception.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Compiles the encoders and decoders of pure-Python google.protobuf classes on first use, and runs them.
 
-An exception means that protobuf's own code must convert the message.
+If a compiled function raises an exception, the caller must fall back on protobuf's own code for that message.
 """
 
 from __future__ import annotations

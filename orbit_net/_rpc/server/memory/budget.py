@@ -3,15 +3,16 @@
 The problem
 -----------
 
-Each call has limits, but a process cannot survive all calls reaching them together. A request of 4 kB of gzip can
-expand so much that 100 open calls hold 1.6 GB, and one address may open 256 connections.
+Each call has its own size limits, but the process runs out of memory if all calls reach those limits together. For
+example, a gzip request of 4 kB can expand so much that 100 open calls hold 1.6 GB. And a single client address may open
+256 connections.
 
 The idea
 --------
 
 One *budget* bounds the sum of the requests that are buffered, being decoded, or held by handlers. By default it is a
-quarter of the process's memory limit. A *survey* visits all open calls and adds up what they hold. The server is in one
-of three states:
+quarter of the process's memory limit. To measure that sum, the server runs a *survey*, which visits all open calls and
+adds up the memory of their requests. The server is in one of three states:
 
 ========  ==========================================================  ==============================================
 state     evidence                                                    effect
@@ -26,8 +27,8 @@ danger    nine tenths of the process's memory are in use, and         calls end,
 An example
 ----------
 
-A process may use 4 GiB, so its default budget is 1 GiB. One client keeps sending large requests, which the handlers
-keep.
+A process may use 4 GiB, so its default budget is 1 GiB. One client sends large requests continuously, and the handlers
+hold on to them.
 
 1. The requests reach 1 GiB, but the process uses less than 2 GiB. Nothing happens.
 2. The process passes 2 GiB, and a survey finds more than 1 GiB of requests. The server is *crowded*: that client's
@@ -40,24 +41,31 @@ Waiting
 -------
 
 A large message can wait at two points: before it gets flow-control credit beyond its window, and before it is
-decompressed and decoded. Small messages never wait, even on the same connection. The messages of the connection that
-holds least are considered first. Any one of three rules admits a message:
+decompressed and decoded. Small messages never wait, even on the same connection.
+
+Waiting messages are considered by connection, starting with the connection whose requests hold the least memory. Any
+one of three rules admits a message:
 
 1. The message fits the budget, because memory was freed.
-2. Its connection holds little, and the *reserve*, an extra half of the budget, is not used up. So one greedy client
-   does not delay the others.
+2. Its connection holds little memory, and the *reserve*, an extra half of the budget, is not used up. So one greedy
+   client does not delay the others.
 3. No other admitted message is making progress. If half-received messages fill the budget, memory is freed only when
    one of them is finished. So one message at a time is admitted.
 
-Rule 3 does not apply if handlers hold the memory, because handlers free it by themselves. The handler of an idle stream
-may never do so, however. So with the default budget, rule 3 applies in any case until the process is nearly full.
+Rule 3 is meant for memory that half-received messages hold. Memory that handlers hold is normally freed without any
+further message, so in that case:
+
+- With a configured budget, rule 3 does not apply.
+- With the default budget, rule 3 still applies until the process is nearly full, because the handler of an idle stream
+  may never free its memory.
 
 Danger
 ------
 
 Waiting alone is not enough, for three reasons:
 
-- Credit that was granted cannot be withdrawn, and 25,600 streams start with 256 KiB each.
+- Flow-control credit that was granted cannot be withdrawn. Every stream starts with 256 KiB of it, and one address may
+  open 25,600 streams.
 - Small messages never wait, but they expand when they are decoded.
 - A single message may be larger than all the memory that is left.
 

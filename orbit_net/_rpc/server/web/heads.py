@@ -1,12 +1,14 @@
 """The fast path for the heads of HTTP/1.1 requests: a parser of their plain form, and a cache of dispatch decisions.
 
-Parsing a head with h11 and dispatching it takes as long as the rest of a small call. Caching whole heads does not help,
-because real ones differ: in a trace ID, a request ID, a signature or a cookie.
+A *head* is the request line and the headers. Parsing one with h11 and dispatching it takes as long as the rest of a
+small call. Caching whole heads does not help, because real ones differ: in a trace ID, a request ID, a signature or a
+cookie.
 
-So each head is parsed from its own bytes, and no request can get another's header. The parser accepts only the *plain*
-form that nearly all clients write, for which there is one interpretation: lines of printable ASCII that end in CRLF,
-``name: value``, one ``host``, and at most one ``content-length``. The parser never rejects a head: one in any other
-form goes to h11 and to the connection's checks against request smuggling.
+So every head is parsed, by a simpler and faster parser. Since no parsed headers are cached, a request can never get a
+header of another request. The parser accepts only the *plain* form that nearly all clients write, which has only one
+possible interpretation: lines of printable ASCII that end in CRLF, ``name: value``, one ``host``, and at most one
+``content-length``. The parser never rejects a head: one in any other form goes to h11 and to the connection's checks
+against request smuggling.
 
 Only the dispatcher's decision, the *plan*, is cached. The cache records which headers the dispatcher has looked up to
 make the plan, including those that were absent. A later request reuses the plan if it has the same request line, and

@@ -1,10 +1,12 @@
 """HTTP/1.1 connections of a server (RFC 9112).
 
-h11 parses the requests, with a new parser for each, except those with a plain head (:mod:`.heads`). Responses do not
-pass through it: it would validate and rebuild their constant headers every time, which costs more than the call itself.
+A request whose head has the usual, plain form is parsed by :mod:`.heads`. Any other request is parsed by a new h11
+parser. Responses are written without h11, because it would validate and rebuild their constant headers every time,
+which costs more than the call itself.
 
-As for HTTP/2, a reader and a writer task own the byte stream, and handlers only queue. The reader keeps reading while a
-handler runs, because a closed connection is the only way for a client to cancel.
+As in HTTP/2, each connection has a reader task and a writer task, which do all of its I/O. Handlers only queue their
+output for the writer. The reader keeps reading while a handler runs, so that it notices if the client closes the
+connection. In HTTP/1.1 that is the only way to cancel a call.
 """
 
 from __future__ import annotations

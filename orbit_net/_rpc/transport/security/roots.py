@@ -1,4 +1,8 @@
-"""The trust anchors of a TLS context. Loading a bundle takes 50 to 100 ms, so clients share contexts that have one."""
+"""The trust anchors (root certificates) of a TLS context.
+
+Loading a bundle of root certificates takes 50 to 100 ms, so clients with equal settings share a context that has
+already loaded the bundle.
+"""
 
 from __future__ import annotations
 

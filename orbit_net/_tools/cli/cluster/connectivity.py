@@ -1,8 +1,8 @@
 """Decides from status reports whether the nodes of a cluster can serve, and can reach each other.
 
 A rolling restart must not look like a fault. While a node is down its peers fail to connect to it, and after its return
-they still report failure until their backoff ends. So a failure counts only for the time that both nodes have been
-running.
+they still report failure until their backoff ends. So the duration of a connection failure between two nodes counts
+only the time during which both have been running.
 """
 
 from __future__ import annotations

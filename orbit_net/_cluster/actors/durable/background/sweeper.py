@@ -1,18 +1,23 @@
 """Removes the expired receipts of deleted actors, whose results may be personal data.
 
-A save drops the receipts that have expired, but a deleted actor is never saved again. So the nodes read the whole store
-now and then, a page at a time. If a record has no state, and all its receipts have expired, the node removes them and
-empties the actor's :mod:`archive`. The record itself stays: see :meth:`Receipts.without_results`.
+A *receipt* is the stored result of a call. Each save of an actor drops its expired receipts, but a deleted actor is
+never saved again. So the nodes periodically *sweep* the store: they read all of it, a page at a time. If a record has
+no state, and all its receipts have expired, the node removes the receipts and empties the actor's :mod:`archive`. The
+record itself stays: see :meth:`Receipts.without_results`.
 
-The reminder index could find these records without a scan, but is not used for three reasons. The tombstones of earlier
-releases are not in the index. Nodes of those releases would invoke an indexed actor in each poll. And an invocation
-runs ``on_activate``, and needs the actor's class.
+Listing deleted actors in the reminder index would avoid the scan, but is not done for three reasons:
 
-A sweep needs no lease and no activation. Its write keeps the fencing token, and is guarded by the version that it has
-read, so it never overwrites a save. An active actor stops trusting its cached record well before a sweep may change it.
+- The records of actors that earlier releases have deleted are not in the index.
+- Nodes of those releases would invoke each listed actor whenever they poll the index.
+- Invoking an actor runs its ``on_activate``, and needs its class.
 
-Each node sweeps a small store by itself. In a large one, the record ``#sweep`` holds the progress, so that one node
-sweeps for all, and another continues after a restart::
+A sweep needs no lease, and does not activate the actor. It never overwrites a save, because its write succeeds only if
+the record still has the version that the sweep has read. The write leaves the record's fencing token unchanged. If the
+actor is active, its cached copy of the record does no harm: the actor stops trusting that copy well before a sweep may
+change the record.
+
+If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
+record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::
 
     {"format":1,"after":"Order/o-17","at":1800000000000}
 

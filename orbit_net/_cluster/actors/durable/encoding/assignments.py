@@ -1,8 +1,8 @@
 """Notices assignments to the fields of some dataclass instances, including those that change nothing. No I/O.
 
 Suppose that a class has the new field ``limit: int = 10``, which an actor's record does not have yet. The assignment
-``state.limit = 10`` leaves the object unchanged. It must still be saved, because a later version of the class may have
-another default.
+``state.limit = 10`` leaves the object unchanged. The value must still be saved: a later version of the class may have
+another default, and the actor must keep its 10.
 
 So while a turn works on a state that has such unstored fields, the state's classes get a ``__setattr__`` that reports
 each assignment to the turn. A state whose fields are all stored needs no such hook.

@@ -1,7 +1,7 @@
 """Attributes of a state's dataclasses that are not fields, and so are not saved. No I/O.
 
-A constructor may derive such attributes from the fields. If a turn assigns or changes one, the change would be lost, so
-the turn fails.
+A constructor may derive such attributes from the fields. A turn that assigns or changes such an attribute fails,
+because the change would be lost without notice.
 """
 
 from __future__ import annotations

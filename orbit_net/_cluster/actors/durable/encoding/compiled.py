@@ -1,10 +1,11 @@
 """Straight-line converters for the usual dataclass, since every turn decodes and encodes its whole state. No I/O.
 
 These converters handle the simple case: the class's constructor only assigns its fields, the value has exactly those
-fields, and no visitor is in use. Every other case goes to the general converter. Both give the same results and errors.
+fields, and no visitor (the hook that tracks unknown fields) is in use. Every other case goes to the general converter.
+Both give the same results and errors.
 
-They save 11 % of the instructions of a whole durable call on SQLite whose state has 50 objects, and at most 2 % if the
-state is one small object (counted by cachegrind).
+For a state of 50 objects, these converters save 11 % of the CPU instructions of a whole durable call on SQLite. For a
+state of one small object, they save at most 2 %. Both figures were counted by cachegrind.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
 """Notices copies of dataclasses and named tuples, so that unknown fields pass to a copy and to nothing else. No I/O.
 
-``replace(old, id=2)`` is a copy, and must keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new
-object, and must not get them. The two results can be equal, so comparing values cannot distinguish them.
+*Unknown fields* are stored fields that this node's version of a class lacks. ``replace(old, id=2)`` is a copy, and must
+keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new object, and must not get them. The two results
+can be equal, so comparing values cannot distinguish them.
 
-So once an object is read with unknown fields, its class gets wrappers around the methods that copying calls. Other
-classes are left as they are. A copy that bypasses those methods is reported when the state is saved. Only
+So once an object is read with unknown fields, its class gets wrappers around the methods that are called to copy an
+object. Other classes are left as they are. A copy that bypasses those methods is reported when the state is saved. Only
 :mod:`unknown_fields` uses this module.
 """
 

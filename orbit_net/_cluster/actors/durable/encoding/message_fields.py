@@ -1,12 +1,13 @@
 """Finds the unknown fields of a protobuf message and of each message within it. No I/O.
 
-Parsing ProtoJSON drops unknown fields. So they are found by comparing the stored JSON with the JSON of the parsed
-message.
+*Unknown fields* are stored fields that this node's version of the message lacks. Parsing ProtoJSON drops them, so they
+are found by comparing the stored JSON with the JSON of the parsed message.
 
-Unknown fields are normally tracked by the identity of their object. That fails for Google's library, which copies a
-message into its parent, and replaces a message by overwriting it. So such a message carries a *marker*: a digest of its
-unknown fields. The marker is itself stored as an unknown field of the binary format, so Google's library copies and
-clears it together with the message.
+To write unknown fields back, the runtime normally associates them with the identity of their Python object. That fails
+for Google's protobuf library, which copies a message into its parent, and replaces a message by overwriting it in
+place. So a message of that library carries a *marker*: a digest that identifies its unknown fields. The marker is
+stored in the message as an undeclared field of the binary format, so the library copies and clears the marker together
+with the message.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Marks the objects and arrays that ``upgrade_state`` may have built from tagged ones. No I/O.
 
-A hook may rebuild an object, as in ``{name: value for name, value in card.items()}``. The result has lost the tag that
-named its class, and nothing shows which stored object it came from. So the tag cannot be restored, and the result is
-only marked. A union rejects a marked value if it might otherwise read the value as the wrong class.
+A stored member of a union has a *tag* that names its class. ``upgrade_state`` may rebuild such an object, as in
+``{name: value for name, value in card.items()}``. The new object has no tag, and nothing shows which stored object it
+came from, so the tag cannot be restored. Instead, this module marks the new object as rebuilt. When a union's converter
+meets a marked value that it might read as the wrong class, it rejects the value.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ attribute of the JSON value. A tag is one of these:
 - the time zone of a time;
 - ``tuple``, for a tuple without an annotation.
 
-In a record or a header, all tags form a tree *beside* the value, so a reader that does not know tags can ignore them. A
-node of that tree is one of these:
+In a stored record or an invocation's header, all tags of a value form a tree *beside* the value, so a reader that does
+not know tags can ignore them. A node of that tree is one of these:
 
 - a tag;
 - an array, with a node or null for each item of the value;

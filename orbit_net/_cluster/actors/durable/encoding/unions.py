@@ -1,4 +1,8 @@
-"""The converter of a union. A value keeps its member by a tag; one without is read by its fields. No I/O."""
+"""The converter of a union. No I/O.
+
+A value's tag records which member of the union the value belongs to. If a value has no tag, the converter chooses the
+member that best fits the value's fields.
+"""
 
 from __future__ import annotations
 

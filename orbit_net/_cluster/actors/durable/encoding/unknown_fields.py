@@ -1,8 +1,8 @@
 """Keeps the fields that a newer class has written and this node's class lacks, and writes them back. No I/O.
 
-These *unknown fields* are kept outside the objects, by each object's identity, so a program cannot see them. A copy of
-an object, such as one from ``dataclasses.replace``, inherits them. A newly constructed object never has any. For
-protobuf messages, see :mod:`message_fields`.
+These *unknown fields* are not attributes, so a program cannot see them. They are kept separately, and looked up by the
+identity of the object that they belong to. A copy of an object, such as one from ``dataclasses.replace``, inherits
+them. A newly constructed object never has any. For protobuf messages, see :mod:`message_fields`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Compiles annotations to converters between Python values and JSON values, which check both directions. No I/O.
 
-The check on writing matters as much as that on reading: state that would be read as something else must not be saved.
+Values are checked when they are written, and not only when they are read. That keeps an actor from saving a state that
+would later be read back as something else.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
 """Keeps receipts out of a commit that would be too large with them.
 
-An actor's record holds all its receipts, which can take some hundred kilobytes. A transaction writes up to 32 records,
-so they may not fit into one commit. In that case the stored receipts of some actors are first copied to a second record
-for each actor, its *archive*. The commit then writes those actors' records in format 2, which holds only the newer
-receipts. The next save that fits writes format 1 again.
+An actor's record holds all its receipts (the stored results of its calls), which can take some hundred kilobytes. A
+transaction writes up to 32 records, which together may be too large for one commit.
 
-An archive is written only if the actor's record is unchanged, and it holds all receipts of that record. So a reader
-finds the same receipts before and after that write, whether or not the commit follows.
+In that case, some of the actors first have their stored receipts copied to a second record, the actor's *archive*. The
+commit then writes those actors' main records in format 2, which holds only the receipts that are not archived. The next
+save that is small enough writes all receipts to the main record again, in format 1.
+
+Writing an archive is safe even if the commit never follows. The archive holds all receipts of the main record, and is
+written only if that record has not changed meanwhile. So a reader finds the same receipts before and after the archive
+is written.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Notices that the wall clock has gone back, even across a restart, and finds the reminders that this has stranded.
 
 Suppose that a node's clock is a year ahead when it schedules a periodic reminder. After the clock is corrected, that
-reminder is not due for a year, and the reminder index shows nothing unusual. So the nodes keep a separate record with
-the latest time at which any periodic reminder was scheduled. If that time is in the future, the clock has gone back,
-and a node reads the records of all pending reminders once.
+reminder is not due for a year, and the reminder index shows nothing unusual. To detect this, the nodes keep a separate
+record of the latest clock time at which any node has scheduled a periodic reminder. If that time is in the future, the
+clock has gone back. A node then reads the records of all pending reminders once, to find the stranded ones.
 """
 
 from __future__ import annotations

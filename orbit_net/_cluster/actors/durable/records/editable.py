@@ -1,7 +1,8 @@
 """The form in which an operator sees and edits a state, and the validation of an edited one. No I/O.
 
-A record keeps its tags in a tree beside the state, and that tree would no longer match after an edit. So in the
-editable form, each value carries its own tag:
+A *tag* records what a value's JSON does not show, such as its class. A stored record keeps all tags in a tree beside
+the state, and after an edit that tree would no longer match the state. So in the editable form, each value carries its
+own tag:
 
 - An object has its tag in the field ``$type``.
 - Any other tagged value is wrapped: ``{"$type": tag, "$value": value}``.

@@ -1,16 +1,17 @@
 """The receipts by which an actor applies each call at most once. No I/O.
 
-The runtime's own retries use *slots*, as NFSv4.1 sessions do (RFC 8881 §2.10.6). A caller uses a slot for one call at a
-time, and gives each call in that slot a higher sequence number. So an actor keeps one receipt per concurrent caller,
-and not one per call.
+A *receipt* is the stored outcome of a call, from which the actor answers a repetition of that call. To recognise the
+runtime's own retries, calls are numbered within *slots*, as in NFSv4.1 sessions (RFC 8881 §2.10.6). A caller uses a
+slot for one call at a time, and gives each call in that slot a higher sequence number. So an actor keeps one receipt
+per concurrent caller, and not one per call.
 
 Old receipts are dropped, so a missing receipt does not prove that a call is new. Each table of receipts therefore keeps
-the time of the latest one that it has dropped. If a retry has no receipt, and its call was made after that time, the
-call has not been applied.
+a *horizon*: the time of the latest receipt that it has dropped. If a retry finds no receipt, and the call was first
+made after the horizon, the call has certainly not been applied.
 
-A first attempt is not checked against that time, because callers with slow clocks would be rejected. A first attempt
-can have been applied only if its own retry has overtaken it. So a second table records the rare calls that were saved
-in a retry.
+Only retries are checked against the horizon. Checking first attempts too would reject callers whose clocks are slow. A
+first attempt is a duplicate only if it was delayed, and its own retry has arrived before it. To detect that rare case,
+a second table records the calls that were saved during a retry.
 
 The time of a call comes from its caller's clock, and a wrong clock must not affect other callers. So a receipt never
 gets a time that is in the future on the actor's clock. Instead, the actor records by how much that caller's clock is

@@ -1,8 +1,10 @@
 """The schema file: the schemas of an application's types, as text for version control. No I/O.
 
-The current schema of a type has one line for each field, so a diff shows what has changed. An earlier schema is kept
-only if the current one has lost or changed a part of it, and takes a single line. Each upgrade step and each part of an
-interface also take one line. Release 0.4.0 ignores the lines of upgrade steps and interfaces.
+The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema takes a
+single line, and is kept only if the current schema has removed or changed a part of it.
+
+The file also has one line for each upgrade step (the conversion from one schema version to the next), and for each part
+of a type's interface. Release 0.4.0 ignores the lines of upgrade steps and interfaces.
 """
 
 from __future__ import annotations

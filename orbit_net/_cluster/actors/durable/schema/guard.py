@@ -11,31 +11,35 @@ The idea
 --------
 
 Compare classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). The store has a record
-``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.history`). A node
-that starts compares its schema with each of those (:mod:`.rules`), and gets *findings*:
+``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.history`). A starting node
+compares its own schema with each recorded one (:mod:`.rules`). Each difference is a *finding*:
 
 - A change that would silently alter or hide values is an error, and the node does not start.
-- A change that makes some records fail loudly lets it start, since no data is lost. ``state check`` reports it.
+- If a change only makes some records fail to load, with an error, the node starts, since no data is lost.
+  ``orbit-net state check`` reports such a change.
 - Any other change is safe, or gets a warning.
 
-Schemas cannot show a change of meaning, such as cents to euros. For that a class raises its ``schema_version`` and
-converts in ``upgrade_state``. :mod:`.upgrade_steps` finds out which fields that hook converts, by calling it with
-placeholders (:mod:`.step_probe`), so that it notices when a later class has lost a conversion.
+Schemas cannot show a change of meaning, such as cents to euros. For such a change, a class raises its
+``schema_version``, and converts old states in its ``upgrade_state`` hook. A later version of the class must not lose
+that conversion. To notice such a loss, :mod:`.upgrade_steps` finds out which fields the hook converts, by calling it
+with placeholders instead of values (:mod:`.step_probe`).
 
 An example
 ----------
 
 1. The first node starts with ``Account(balance: int)``, and records that schema.
-2. The next release has ``Account(amount: int)``. One deployment removes a field and adds one that could hold its
-   values, which the rules take for a rename. The node stops with an error that names the fields and the remedies.
+2. The next release has ``Account(amount: int)``. The rules take this for a rename, because a single deployment removes
+   one field and adds another that could hold its values. The node stops with an error that names the fields and the
+   remedies.
 3. The developer writes ``amount: Annotated[int, stored_as("balance")]``. The stored form is now unchanged, and the node
    starts. If the two fields had really been unrelated, an operator would run ``state accept`` with the error's code.
 
 Admission
 ---------
 
-A type is *admitted* once its schema is in its record, and no actor of the type is loaded before that. The record
-changes only by compare-and-swap, so of two nodes that start together, one is compared with the other.
+A node loads no actor of a type until the type is *admitted*, which means that the node's schema is in the record
+``#schema/Type``. That record changes only by compare-and-swap. So if two nodes start together, the one that writes
+second is compared with the schema of the first.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Rewrites the state of all actors of a type in its current schema, so that the earlier schemas can be retired.
 
-A migration does not write a record that is already in the current schema. So an interrupted migration needs no saved
+A migration skips each record that is already in the current schema. So an interrupted migration needs no saved
 position, and simply runs again from the start.
 """
 

@@ -1,8 +1,14 @@
 """Describes the stored form of an ``Actor`` class as JSON: its *schema*. No I/O.
 
-A schema has the ``version`` of the class, the type of its ``state``, the parameters of the ``methods`` that a reminder
-could call, and the ``classes`` to which these refer. ``"hook": false`` marks a version above 1 without an
-``upgrade_state``. A schema has no default values and no module names. A type is one of::
+A schema has these parts:
+
+- the ``version`` of the class;
+- the type of its ``state``;
+- the parameters of the ``methods`` that a reminder could call;
+- the ``classes`` to which the state and those parameters refer;
+- ``"hook": false``, if the version is above 1 and the class has no ``upgrade_state``.
+
+A schema has no default values and no module names. Each type in it is written in one of these forms::
 
     "int"    {"list": T}    {"set": T}    {"tuple": [T, …]}    {"dict": [K, V]}
     {"union": [T, …]}    {"literal": [1, "a"]}    {"class": "key in classes"}

@@ -3,16 +3,17 @@
 The problem
 -----------
 
-To notice that a class has lost a conversion, a node must know what the hook does for each version. Its source cannot be
-analysed in general. Nor may a node call it with made-up data: a hook may look values up, pass them on, or exit on an
-unknown one.
+To notice that a class has lost a conversion, a node must know what the ``upgrade_state`` hook does for each version. In
+general, the hook's source cannot be analysed. Calling the hook with made-up data is not safe either: it may look the
+values up, pass them to other code, or exit on a value that it does not know.
 
 The idea
 --------
 
-The hook gets a dict of *placeholders*, which it can copy and move. Any other use of one, such as arithmetic or a
-comparison, raises an exception that ends the call and names the field. If the hook returns, the result is compared with
-the argument. Either way the outcome is an :class:`Effect`. For a state with the fields ``balance`` and ``name``:
+A *probe* calls the hook with a dict that has *placeholders* instead of values. The hook can copy and move a
+placeholder. Any other use, such as arithmetic or a comparison, raises an exception that ends the call and names the
+placeholder's field. If the hook returns normally, the probe compares the returned dict with the one that it passed in.
+Either way the outcome is an :class:`Effect`. For a state with the fields ``balance`` and ``name``:
 
 ============================================= ================================ ============================
 The upgrade step                              ``paths``                        ``is_complete``
@@ -23,8 +24,9 @@ The upgrade step                              ``paths``                        `
 ``raise ValueError``                          ``state``, which means unknown   no
 ============================================= ================================ ============================
 
-A hook may also keep a placeholder, such as in a log record that another thread formats. So a placeholder ends only the
-call of its own probe. Afterwards, and in every other thread, it is *inert*: an empty mapping that prints as its path.
+A placeholder may outlive its probe, for example if the hook logs it and another thread formats the log record. So a
+placeholder raises its exception only during its own probe, and only in that probe's thread. Anywhere else it is
+*inert*: it acts as an empty mapping, and prints as the path of its field.
 
 The probe is a heuristic, and is not to be extended. A class that needs certainty sets ``strict_upgrades``.
 """

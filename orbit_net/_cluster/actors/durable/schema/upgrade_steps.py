@@ -3,12 +3,15 @@
 An *upgrade step* converts a state of one version to the next. Upgrade step 1 converts version 1 to version 2.
 
 Types do not show whether an upgrade step is needed: cents and euros may both be integers. A record does not show
-whether one has run: zero cents are zero euros. So a node probes each upgrade step, and the schema history keeps the
-fields that the upgrade step has used. A later class must convert those fields too. If it does not, it has a *gap*, and
-a record that needs the missing conversion is not read.
+whether one has run: zero cents are zero euros. So a node *probes* each upgrade step: it calls the hook with
+placeholders instead of values, and sees which fields the hook uses. The schema history in the store records those
+fields.
 
-A correct class may have raised its version without converting anything. So an upgrade step that the store has never
-seen is required only under ``strict_upgrades``.
+Every later version of the class must still convert the recorded fields. A class that does not has a *gap*, and the node
+does not read a record that needs the missing conversion.
+
+A correct class may have raised its version without converting anything. So if the history has never recorded an upgrade
+step for a version, a class need not have one, unless it sets ``strict_upgrades``.
 
 For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
 
@@ -19,19 +22,21 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
 
 1. Version 2 starts. The probe of upgrade step 1 ends at the division, so the history records that it converts
    ``state.balance``.
-2. Version 3 starts. No placeholder is None, so upgrade step 2 has no effect on them, and is recorded as converting
+2. Version 3 starts. No placeholder is None, so upgrade step 2 has no effect in the probe, and is recorded as converting
    nothing. It still runs on every record.
 3. A later class loses upgrade step 1. Its probe no longer uses ``state.balance``, which is a gap. A record of version 1
    fails and stays as it is, until the upgrade step is back or an operator accepts the gap. Records of version 2 are
    read.
-4. A later class loses upgrade step 2. There is no evidence of that, so nothing fails.
+4. A later class loses upgrade step 2. The history lists no field for that upgrade step, so the loss goes unnoticed, and
+   nothing fails.
 
 A probe therefore has three outcomes. It *sees* an upgrade step if the hook uses a field. It *rules out* an upgrade step
 if the hook returns the state without touching it. Otherwise the probe is inconclusive, as for upgrade step 2 above.
 
-Release 0.4.0 records no upgrade steps. From its schemas a node can only guess one: the first version that had a hook
-probably needed it. If the probe does not see a guessed upgrade step, the result is normally just a warning. It is a gap
-only if the hook is gone, or if a new version arrives whose probe rules the upgrade step out.
+Release 0.4.0 records no upgrade steps. For schemas that it has recorded, a node guesses that the first version with a
+hook needed an upgrade step. If the probe does not see this guessed upgrade step, the node normally just warns. It
+reports a gap in only two cases: the class has no hook any more, or the class has a new version and the probe rules the
+guessed upgrade step out.
 
 A node never runs the hook on sample values. Only ``state check`` does.
 """

@@ -1,8 +1,9 @@
 """The core of an actor's part in transactions: its lock, and which transaction runs, waits or gives up. No I/O.
 
-Deadlocks are prevented by wait-die. A transaction may wait for a younger one. If it has to wait for an older one, it
-soon aborts instead. The actor that started the aborted transaction, its *root*, then ends its turn and starts again.
-The transaction keeps its age, so it eventually is the oldest, and wins.
+Deadlocks are prevented by wait-die. When a transaction needs a lock that a younger transaction holds, it waits. When an
+older transaction holds the lock, the younger one waits only briefly, and then aborts. The actor that started the
+aborted transaction, its *root*, ends its turn and starts the transaction again. The new attempt keeps the original age,
+so it eventually is the oldest, and gets its locks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The turns of repairs. They run in an activation of their own, which creates no instance and calls no hook.
 
-An active actor is deactivated first: it finishes its queued turns and ``on_deactivate``, while the repair and all later
-calls wait for the next activation. So no attribute, timer or hook that has seen the old state outlives the repair.
+A *repair* is an operator's change of an actor's stored record. If the actor is active, it is deactivated first: it
+finishes its queued turns and runs ``on_deactivate``. Meanwhile the repair and all later calls wait for the next
+activation. So no attribute, timer or hook that has seen the old state outlives the repair.
 """
 
 from __future__ import annotations

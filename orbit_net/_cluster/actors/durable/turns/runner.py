@@ -1,6 +1,7 @@
 """The driver of an ``Actor``'s turns: each reads a current record, runs on its own copy, and saves before it responds.
 
-:mod:`decisions` and :mod:`locks` decide; this module reads the clock, calls the actor and waits for the store.
+The logic is in :mod:`decisions` and :mod:`locks`, which do no I/O. This module reads the clock, calls the actor and
+waits for the store.
 """
 
 from __future__ import annotations

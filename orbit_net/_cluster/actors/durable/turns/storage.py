@@ -1,9 +1,13 @@
 """One activation's cached record, and its loads and commits.
 
-The cache is *trusted* only after this activation has written the record. Until then, a commit of an earlier activation
-or of a transaction may still be on its way to the store, so each turn reads the record again. Such a late commit
-succeeds only if the record still has the version that it read, so it fails once this activation has written. Because of
-this rule, neither an activation nor a turn that only reads has to write anything.
+When an actor is activated, a commit of an earlier activation or of a transaction may still be on its way to the store.
+Such a late commit would make the cached record stale. So at first, each turn reads the record again.
+
+The cache becomes *trusted* once this activation has written the record. The write changes the record's version, so any
+late commit then fails its version check.
+
+An actor therefore needs no extra write to shut out late commits, neither when it is activated nor in a turn that only
+reads.
 """
 
 from __future__ import annotations

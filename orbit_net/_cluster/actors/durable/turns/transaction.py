@@ -2,8 +2,8 @@
 
 A participant runs its method on tentative state, and returns its write together with the result. The actor that started
 the transaction, its *root*, commits all writes in one atomic operation of the store. That operation fails if any record
-no longer has the version that was read. This check alone makes transactions serializable. The locks only prevent
-conflicts, so a lock may safely expire at any time.
+no longer has the version that was read. This version check is enough to make transactions serializable. The locks only
+keep transactions from failing it, so a lock may safely expire at any time.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
     resolver ──update_backends──▶ policy ──update_state──▶ picker ──pick──▶ backend
 
 As in gRPC, a policy reacts to changes by building a picker, which then runs for each call and must be cheap. Neither
-blocks or reads the clock.
+the policy nor the picker blocks or reads the clock.
 """
 
 from __future__ import annotations
