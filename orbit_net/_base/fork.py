@@ -1,8 +1,8 @@
 """Fork hooks that keep a child process from inheriting this package's signal handlers, sockets, locks and counters.
 
-``multiprocessing``, process pools and prefork servers fork without ``exec``, so close-on-exec does not help. Instead,
-code that holds such a resource registers it with this module. Nothing in this module has an effect on platforms without
-``fork``.
+``multiprocessing``, process pools and prefork servers fork without ``exec``, so close-on-exec does not help. Code that
+holds one of these resources therefore registers it here, for the hooks to handle. Nothing in this module has an effect
+on platforms without ``fork``.
 """
 
 from __future__ import annotations

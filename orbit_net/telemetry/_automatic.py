@@ -1,8 +1,8 @@
 """The tracing of ``opentelemetry-instrument`` and of a node's ``telemetry.traces``.
 
-Its spans are those of :class:`Traces`, adjusted to OpenTelemetry's conventions for gRPC. :class:`Traces` by itself
-follows gRPC's conventions (gRFC A72). But tracing backends compute error rates and group operations by OpenTelemetry's,
-and a user who enables tracing automatically has not chosen gRPC's.
+This tracing uses the spans of :class:`Traces`, but adjusts them from the conventions of gRFC A72 to OpenTelemetry's
+conventions for gRPC. Tracing backends need OpenTelemetry's conventions to compute error rates and to group operations,
+and a user who enables tracing in this way has not asked for gRFC A72.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ A commit normally becomes visible only after the standby has confirmed it. But a
 if its wait for the standby is cancelled, its server process is terminated, or the primary restarts. Its rows then look
 like any others, and a failover would lose them.
 
-The WAL is replicated in order. So when the standby confirms a commit, it also has every transaction that had finished
-earlier, according to that commit's snapshot. A row is certainly on the standby if one of those transactions wrote it.
-The row's ``xmin`` names the transaction that did.
+The WAL is replicated in order. So once the standby has confirmed a commit, the standby also has every transaction that
+was already finished in that commit's snapshot. A row is certainly on the standby if its ``xmin``, the ID of the
+transaction that wrote it, belongs to one of those transactions.
 
 Transaction IDs are compared only within one run of a server: after a restore or a failover they may be used again.
 """

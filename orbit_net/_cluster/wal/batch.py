@@ -10,7 +10,7 @@ A crash can tear an unsynced write in two ways. The write may be truncated. Or s
 since a file's new size can reach the disk before its content. Any other damage counts as corruption.
 
 For this distinction to work, valid data must never look like a sector of zeros. So the content is XORed with a *mask*
-byte. The mask is chosen so that no sector of a complete batch is all zeros, or one bit flip away from all zeros.
+byte. As a result, no sector of a complete batch is all zeros, or one bit flip away from all zeros.
 """
 
 from __future__ import annotations

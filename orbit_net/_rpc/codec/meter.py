@@ -1,8 +1,8 @@
 """Lets a caller count the work of one decoding, and interrupt it. Decoders report to the meter, if one is set.
 
 Work is counted in *units*. A unit is about one field, which takes a quarter of a microsecond and 64 bytes of memory.
-The count has two uses. It estimates the size of the decoded message. And it lets a caller limit how long a decoder
-holds the event loop without reading a clock, so that the limit also works in tests with virtual time.
+The count has two uses. It estimates the size of the decoded message. And it measures work without a clock, so a caller
+can limit how long a decoder holds the event loop even in tests with virtual time.
 
 :mod:`orbit_net._rpc.reading` sets the meter, and only for large messages. Without a meter, every function here does
 nothing.

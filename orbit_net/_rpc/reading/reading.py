@@ -31,8 +31,10 @@ Cancellation
 ------------
 
 A reading keeps its progress when its task is cancelled. If it started over each time, a program that polls with a short
-timeout would never get a large message. The program may also never receive again. So that the interrupted decoding does
-not block its lane, the reading of the next message in that lane finishes it, and then decodes its own message.
+timeout would never get a large message.
+
+If the program never receives again, the interrupted decoding must not block its lane. So the next reading in that lane
+first finishes the interrupted decoding, and then decodes its own message.
 """
 
 from __future__ import annotations

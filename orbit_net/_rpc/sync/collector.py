@@ -2,8 +2,8 @@
 
 CPython runs a garbage collection in whichever thread allocates the object that crosses a threshold. That is usually the
 event loop's thread, which allocates most objects. But a finalizer that runs in that thread delays all calls, and
-deadlocks if it needs a lock that a blocked caller holds. So when a collection is nearly due, the calling thread
-triggers it itself.
+deadlocks if it needs a lock that a blocked caller holds. So when a collection is nearly due, a caller of the blocking
+API triggers it in its own thread.
 """
 
 from __future__ import annotations

@@ -2,15 +2,15 @@
 
 1. The quarantine rejects a method that has recently blocked the event loop until the node lost its lease
    (:meth:`Admission.is_backed_off`).
-2. On a busy event loop, the turn waits until the pacer starts it, or sheds it because of overload
+2. On a busy event loop, the turn waits for the pacer, which starts it later or, under overload, sheds it
    (:meth:`Admission.wait`).
 3. The turn may be shed if too many calls of its method are running (:meth:`Admission.work_of`).
 
 Ordinary and re-entrant turns differ only in where they wait. An ordinary turn stays at the head of the mailbox, and a
 re-entrant one waits in its own task.
 
-On a healthy node, checks 1 and 2 always pass. To save two method calls, the code that starts a turn first tests
-``quarantine.entries`` and ``pacer.is_open()`` itself.
+Checks 1 and 2 matter only if the quarantine has entries or the loop is busy. So the code that starts a turn first tests
+``quarantine.entries`` and ``pacer.is_open()``, and usually skips both method calls.
 """
 
 from __future__ import annotations

@@ -26,8 +26,8 @@ The rule
 invocation has started, so the path may change only when every invocation on it is answered. The rule applies to the
 caller, and also to each node that forwards invocations.
 
-The *caller* keeps a :class:`Line` for each actor that it is invoking: its invocations of that actor, in order. Each
-invocation has a :class:`Place` in that line::
+The *caller* keeps a :class:`Line` for each actor that it is invoking. The line holds the caller's open invocations of
+that actor, in order. Each invocation has a :class:`Place` in that line::
 
               ┌──────── nothing waits, and the route is known ───────┐
               │                                                      ▼
@@ -49,9 +49,9 @@ reached it along the same path:
    forwarding node.
 5. Once one is rejected, those that were sent behind it are rejected too, since they would run before its retry.
 
-A node takes invocations to have come along the same path if they have the same sender and the same count of
-``attempts``. A line gives all invocations on one route the same count, and each node that forwards them adds one.
-Callers that use the same gateway may share a trail, which does no harm. The count has two purposes:
+Invocations belong to the same trail if they have the same sender and the same count of ``attempts``. A line gives all
+invocations on one route the same count, and each node that forwards them adds one. Callers that use the same gateway
+may share a trail, which does no harm. The count has two purposes:
 
 - Stale caches may send an invocation round a loop of nodes. Its count is higher in each lap, so it meets a new trail,
   and leaves the loop as soon as the caches allow.

@@ -7,8 +7,9 @@ A file has these parts:
 3. A length of zero.
 4. The SHA-256 of everything before it.
 
-A backup with records of durable actors has format 2, and starts with those records. An earlier release rejects format
-2, where it would otherwise read the file and silently skip those records. A backup without such records has format 1.
+A backup with records of durable actors has format 2, and starts with those records. The separate number makes an
+earlier release reject the file, instead of reading it and skipping those records. A backup without such records has
+format 1.
 """
 
 from __future__ import annotations

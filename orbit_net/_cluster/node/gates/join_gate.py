@@ -1,8 +1,8 @@
 """Rejects invocations as not executed while a node is not in the actor directory, so that callers try another node.
 
-A node that has not joined the directory already accepts connections and reports its ID. But to look up an actor's owner
-it must wait for the directory, which it may never reach. An invocation that waited for such a lookup would time out,
-and its caller could not know that it has not run.
+A node accepts connections and reports its ID even while it is not in the directory. But to look up an actor's owner it
+must wait for the directory, which it may never reach. An invocation that waited for such a lookup would time out, and
+its caller could not know that it has not run.
 
 Only invocations that need a lookup are rejected: a node without a lease still forwards to the owners that it has
 cached. Senders without a node ID, such as ``orbit-net invoke`` and Orbit-RS, do not retry, so the router exempts their

@@ -1,7 +1,8 @@
 """Applies a transaction's operations to an actor's state, and detects an ``apply`` that forgot to return it.
 
 The program's ``apply`` function gets an actor's state, and returns the new state. A result of None is ambiguous:
-``apply`` may mean to delete the actor's data, or may just lack its ``return``. The state that was passed in decides:
+``apply`` may mean to delete the actor's data, or may just lack its ``return``. The two are distinguished by what has
+happened to the state that was passed in:
 
 - If ``apply`` has left it unchanged, None means deletion.
 - If ``apply`` has emptied it, None means deletion too, since no data is left to lose.

@@ -1,7 +1,7 @@
 """Per-attempt timeouts, and the status of an attempt that ends at its deadline.
 
-gRPC's retry specification (gRFC A6) has no per-attempt timeout. Envoy calls it *per try timeout*, and gRPC core has an
-experimental *perAttemptRecvTimeout*.
+gRPC's retry specification (gRFC A6) has no per-attempt timeout. Envoy has one, called *per try timeout*, and gRPC core
+has an experimental *perAttemptRecvTimeout*.
 """
 
 from __future__ import annotations

@@ -16,9 +16,9 @@ Three rules ensure that a program cannot tell which of the two has decoded a row
 
 * The loop raises no error of its own. An invalid row is a miss, so the general decoder raises the error.
 * A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
-* The loop charges the memory budget (:class:`~orbit_net._rpc.codec.runtime.Blocks`) and reports its work to the meter
-  by the same amounts as the general decoder, only for many rows together. If those rows exceed the budget, the loop
-  discards them. The general decoder then reads them again, and fails at the same row as it would without the loop.
+* The loop charges the same memory to the budget (:class:`~orbit_net._rpc.codec.runtime.Blocks`) as the general decoder,
+  and reports it to the meter. But it does so for many rows together. If those rows exceed the budget, the loop discards
+  them. The general decoder then reads them again, and reaches the budget's limit itself.
 
 An example
 ----------

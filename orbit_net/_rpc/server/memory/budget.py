@@ -52,8 +52,8 @@ one of three rules admits a message:
 3. No other admitted message is making progress. If half-received messages fill the budget, memory is freed only when
    one of them is finished. So one message at a time is admitted.
 
-Rule 3 is meant for memory that half-received messages hold. Memory that handlers hold is normally freed without any
-further message, so in that case:
+If handlers hold the memory, and not half-received messages, rule 3 is normally not needed, because handlers free their
+memory by themselves. Whether it then applies depends on the budget:
 
 - With a configured budget, rule 3 does not apply.
 - With the default budget, rule 3 still applies until the process is nearly full, because the handler of an idle stream

@@ -4,9 +4,9 @@ A *head* is the request line and the headers. Parsing one with h11 and dispatchi
 small call. Caching whole heads does not help, because real ones differ: in a trace ID, a request ID, a signature or a
 cookie.
 
-So every head is parsed, by a simpler and faster parser. Since no parsed headers are cached, a request can never get a
-header of another request. The parser accepts only the *plain* form that nearly all clients write, which has only one
-possible interpretation: lines of printable ASCII that end in CRLF, ``name: value``, one ``host``, and at most one
+So each head is parsed from its own bytes, by a simpler and faster parser, and a request can never get a header of
+another request. The parser accepts only the *plain* form that nearly all clients write, which has only one possible
+interpretation: lines of printable ASCII that end in CRLF, ``name: value``, one ``host``, and at most one
 ``content-length``. The parser never rejects a head: one in any other form goes to h11 and to the connection's checks
 against request smuggling.
 

@@ -12,7 +12,8 @@ The idea
 
 Compare classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). The store has a record
 ``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.history`). A starting node
-compares its own schema with each recorded one (:mod:`.rules`). Each difference is a *finding*:
+compares its own schema with each recorded one (:mod:`.rules`). The changes that it finds are called *findings*, and
+fall into three groups:
 
 - A change that would silently alter or hide values is an error, and the node does not start.
 - If a change only makes some records fail to load, with an error, the node starts, since no data is lost.

@@ -7,8 +7,8 @@ whether one has run: zero cents are zero euros. So a node *probes* each upgrade 
 placeholders instead of values, and sees which fields the hook uses. The schema history in the store records those
 fields.
 
-Every later version of the class must still convert the recorded fields. A class that does not has a *gap*, and the node
-does not read a record that needs the missing conversion.
+Every later version of the class must still convert the recorded fields. If a class no longer converts one, it has a
+*gap*, and the node does not read a record that needs the missing conversion.
 
 A correct class may have raised its version without converting anything. So if the history has never recorded an upgrade
 step for a version, a class need not have one, unless it sets ``strict_upgrades``.
@@ -34,9 +34,9 @@ A probe therefore has three outcomes. It *sees* an upgrade step if the hook uses
 if the hook returns the state without touching it. Otherwise the probe is inconclusive, as for upgrade step 2 above.
 
 Release 0.4.0 records no upgrade steps. For schemas that it has recorded, a node guesses that the first version with a
-hook needed an upgrade step. If the probe does not see this guessed upgrade step, the node normally just warns. It
-reports a gap in only two cases: the class has no hook any more, or the class has a new version and the probe rules the
-guessed upgrade step out.
+hook needed an upgrade step. If the probe does not see this guessed upgrade step, the node normally just warns. Unless
+the class sets ``strict_upgrades``, the node reports a gap in only two cases: the class has no hook any more, or the
+class has a new version and the probe rules the guessed upgrade step out.
 
 A node never runs the hook on sample values. Only ``state check`` does.
 """

@@ -3,7 +3,7 @@
 A participant runs its method on tentative state, and returns its write together with the result. The actor that started
 the transaction, its *root*, commits all writes in one atomic operation of the store. That operation fails if any record
 no longer has the version that was read. This version check is enough to make transactions serializable. The locks only
-keep transactions from failing it, so a lock may safely expire at any time.
+prevent the conflicts that would make the check fail, so a lock may safely expire at any time.
 """
 
 from __future__ import annotations
