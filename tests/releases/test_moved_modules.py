@@ -1,7 +1,7 @@
 """Import paths and pickles of earlier releases, and the module that public classes show.
 
 ``deep-imports.txt`` lists each public name by the module that defined or re-exported it in a release, with the public
-module that has it. ``data/pickles-3c412de.txt`` has an expression and its pickle, in base64, on each line.
+module that has it. ``data/pickles-COMMIT.txt`` has an expression and its pickle, in base64, on each line.
 """
 
 import base64
@@ -86,14 +86,16 @@ print(RaftCore is orbit_net.raft.RaftCore, Channel is orbit_net.client.Channel)
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_pickles_of_an_earlier_release_load():
+@pytest.mark.parametrize("release", ["3c412de", "b30e306e", "1ac8a93a"])
+def test_pickles_of_an_earlier_release_load(release):
     namespace = {name.rpartition(".")[2]: import_module(name) for name in public() if name.count(".") == 1}
-    rows = [line.split("\t") for line in read_lines(HERE / "data" / "pickles-3c412de.txt")]
+    rows = [line.split("\t") for line in read_lines(HERE / "data" / f"pickles-{release}.txt")]
     assert rows
     for expression, data in rows:
         loaded, expected = pickle.loads(base64.b64decode(data)), eval(expression, namespace)
         assert (type(loaded), repr(loaded)) == (type(expected), repr(expected))
-        if not isinstance(loaded, type) or is_value(loaded):
+        # The later sets have a function, and settings whose default sizes are of a private class.
+        if release == "3c412de" and (not isinstance(loaded, type) or is_value(loaded)):
             assert b"orbit_net._" not in pickle.dumps(loaded), expression
 
 

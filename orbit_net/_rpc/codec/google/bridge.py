@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import Any, Final, TypeVar, cast
 
 from orbit_net._rpc.codec.codec import MessageCodec
@@ -10,6 +11,15 @@ from orbit_net._rpc.codec.google.pools import find_descriptor, google
 _Message = TypeVar("_Message")
 
 _CODEC: Final = MessageCodec()
+
+
+def __getattr__(name: str) -> Any:
+    """Find ``apply_mask``, which an older pickle names in this module."""
+    if name != "apply_mask":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return import_module("orbit_net._rpc.codec.google.field_masks").apply_mask
+
+
 _FIRST_CUSTOM_OPTION: Final = 1000
 
 
