@@ -21,51 +21,65 @@ _HEAD = """\
 `make bench` generates this page, each section from one run, and keeps the samples in `docs/bench/samples.json`.
 The last full run: {date}, Linux on {machine}; {versions}.
 
-Client and server are separate processes on one machine, joined by loopback TCP. After a warm-up, the compared cases
-take turns in rounds of at least {seconds:g} s each. A ratio is taken within each round, because the machine's speed
-drifts. Each figure is the median of the rounds, and **±** is its approximate 95 % confidence interval: 1.57 times the
-interquartile range, divided by the root of the number of rounds. For a pair it is the wider of the two.
-It describes one machine: on another, the ratios can differ by much more.
+Unless a section says otherwise, client and server are separate processes on one machine, connected by loopback TCP. The
+machine's speed drifts, so the cases that a table compares are measured alternately. After a warm-up, each *round* runs
+every case for at least {seconds:g} s, and each figure is the median of the rounds. On another machine, even the ratios
+between cases can differ by much more than the confidence intervals shown here.
 
-A pair such as 40/50 is the CPU time per call of the **client/server**, in all threads. **×** is the ratio to the
-table's first row. *orbit_net* is the native API, and *adapter* is the grpcio program, unchanged, on the
-[adapter](../migration/grpcio.md).
+The tables use this notation:
+
+- **A pair** such as 40/50 µs gives the CPU time per call of the **client/server**, each summed over all its threads.
+- **×** marks a ratio to the figure in the table's first row, unless the section names another baseline. The ratio is
+  computed within each round, before the median is taken.
+- **±** gives the approximate 95 % confidence interval of the median: 1.57 times the interquartile range, divided by the
+  square root of the number of rounds. A pair shows the wider of its two intervals.
+- ***orbit_net*** is a program that uses the native API. ***adapter*** is the grpcio program, run unchanged on
+  orbit_net's [grpcio adapter](../migration/grpcio.md).
 
 """
 _FOOT = """\
 ## Floors
 
-Some figures cannot be reached by any design in pure Python. These floors come from bare prototypes on two AMD EPYC
-cores, with CPython 3.11. `make bench` does not repeat them.
+A *floor* is a cost that no design in pure Python can avoid. The floors below were measured with bare prototypes, on two
+AMD EPYC cores with CPython 3.11. `make bench` does not repeat these measurements.
 
-- **A small call** without deadlines, metadata or cancellation takes 22 µs on the server, and 36 µs on the client.
+- **A small call:** an echo directly on the HTTP/2 core, without tasks, deadlines, metadata or cancellation, takes 22 µs
+  on the server and 36 µs on the client.
 - **A local actor call** takes 10 to 19 µs with a bare mailbox.
-- **Start-up:** importing the dependencies alone takes as long as grpcio's whole start.
-- **One blocking thread:** a hand-over between two threads takes 103 µs, so a bare call costs 1.04 times grpcio's.
-- **Wide messages:** listing 200 values in Python takes twice as long as encoding them in C.
+- **Start-up:** importing orbit_net's dependencies alone takes as long as grpcio's whole start-up.
+- **A blocking call from one thread:** handing the call to another thread and back takes 103 µs. So even a bare
+  prototype's call costs 1.04 times as much as grpcio's.
+- **Wide messages:** just listing the values of 200 fields in Python takes twice as long as encoding the message in C.
 
-One connection is served by one thread on each side. So even the bare call stays at 28,000 to 38,000 calls a second, and
-one connection cannot reach 50,000. For 100,000 calls a second, divide by the rate of one process. At about 100 µs for
-each small call, that takes 10 to 12 [server processes](../grpc/workers.md), each with its own core and connection, and
-about as many for the clients.
+One connection cannot reach 50,000 calls a second, because a single thread serves it on each side. Even the bare echo
+reaches only 28,000 to 38,000.
+
+Higher rates need several processes. At about 100 µs for each small call, 100,000 calls a second need 10 to 12 [server
+processes](../grpc/workers.md), each with its own core and connection. The clients need about as many processes.
 
 ## Reloading nginx
 
-In 200 reloads of nginx 1.22, the web client lost none of 8,066 calls over HTTP/2. Over HTTP/1.1 it lost 8 of 33,568
-before they reached the server, and no call ran twice. Each protocol had four callers with TLS and four without, on
-loopback and two busy AMD EPYC cores. `make bench` does not repeat this measurement; run
-`RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k asyncio`.
+This test counts the calls that the web client loses when it calls through nginx 1.22, and nginx is reloaded 200 times.
+Over HTTP/2, the client lost none of 8,066 calls. Over HTTP/1.1, it lost 8 of 33,568, all before they reached the
+server. No call ran twice.
+
+Each protocol had four callers with TLS and four without. The test ran on loopback, on two busy AMD EPYC cores. `make
+bench` does not repeat this measurement. To repeat it, run `RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k
+asyncio`.
 
 ## Measuring
 
 | Command | Result |
 |---|---|
-| `make bench` | this page; also with etcd and PostgreSQL if installed, and after `make python-pypy python-3.14t` |
+| `make bench` | this page |
 | `python scripts/bench.py --only raft` | prints one section; `--write` also stores it |
 | `python scripts/bench.py --only isolation --rows 'gzip.*trio'` | prints the rows whose label matches |
 | `python scripts/bench.py --render` | this page, from the stored samples |
 | `python scripts/raft_kill.py` | Raft's failover time |
 | `make profile WORK=unary` | where client and server spend their CPU time |
+
+`make bench` measures etcd and PostgreSQL only if they are installed. It measures PyPy and free-threaded Python only
+after you have run `make python-pypy python-3.14t`.
 """
 _SIDES = ("cpu_us", "server_us")
 
@@ -161,43 +175,58 @@ _CALLERS = {"1 caller": "one", "64 callers": "many"}
 TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     "typical": (
         "Typical calls",
-        """The server builds a reply from Python values, and the client reads every field. Each call has a deadline, a
-        600-byte token and new trace headers. A row has seven fields, with a nested message, a timestamp and a map. A
-        vector has 1,536 floats. 32 calls are in flight; 8 for 100 rows and for vectors, and 2 for 1,000 rows.
-        *Varied* rows have texts of random lengths with accents, numbers of up to eight digits, timestamps with
-        microseconds, up to three tags and two labels, and some fields unset. The other rows all have one shape.
+        """These calls imitate an application: the server builds a reply from Python values, and the client reads
+        every field. Each call has a deadline, a 600-byte authentication token and new trace headers.
 
-        *orbit_net* uses its own generated messages, in pure Python. The others use protobuf in C: *grpcio* through
-        `grpc.aio`, and `_pb2` through the native API.""",
+        The columns name the content of the reply:
+
+        - A *row* is a message with seven fields, which include a nested message, a timestamp and a map. All rows
+          have the same shape, except in the column of varied rows.
+        - *Varied* rows have texts of random lengths with accents, numbers of up to eight digits, timestamps with
+          microseconds, up to three tags and two labels, and some fields unset.
+        - A *vector* has 1,536 floats.
+
+        The client keeps 32 calls in flight for 1 or 20 rows, 8 calls for 100 rows and for vectors, and 2 calls for
+        1,000 rows. The exception is the column *one at a time*.
+
+        *orbit_net* uses its own generated messages, in pure Python. The other programs use protobuf in C. Of those,
+        *grpcio* makes its calls through `grpc.aio`, and `_pb2` through orbit_net's native API.""",
         {title: _relative(work) for work, title in _TYPICAL.items()}
         | _LARGE
         | {"100 varied rows": _relative("varied-100")},
     ),
     "pure": (
         "Typical calls with protobuf in pure Python",
-        "The same calls with `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`, which does not affect our own messages.",
+        """These are the typical calls again, with `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`. That setting
+        does not affect orbit_net's own generated messages, so the table omits them.""",
         {title: _relative(work) for work, title in _TYPICAL.items() if work != "one-row"} | _LARGE,
     ),
     "arrays": (
         "Vectors as NumPy arrays",
-        "The 16 vectors, which both programs keep in NumPy arrays. Our messages are generated with `--arrays`.",
+        """This is the typical call that returns 16 vectors, but client and server keep the vectors in NumPy arrays.
+        orbit_net's messages are generated with `--arrays`.""",
         {"16 vectors": _relative("numpy")},
     ),
     "fan-out": (
         "Fan-out",
-        """Server CPU per delivery of 20 rows to 1,000 streams on 50 connections. grpcio has a queue per subscriber, and
-        orbit_net calls `broadcast`.""",
+        """The server publishes a message of 20 rows to 1,000 subscribers, whose streams share 50 connections. The
+        table shows the server's CPU time per delivery to one subscriber. The grpcio server has a queue per
+        subscriber, and the orbit_net server calls `broadcast`.""",
         {"per delivery": _relative("publish", ["server_us"])},
     ),
     "idle-streams": (
         "Idle streams",
-        "The growth of the same servers' resident memory with 10,000 subscribers, measured once.",
+        """The servers of the fan-out benchmark get 10,000 idle subscribers. The table shows how much a server's
+        resident memory grows per stream, measured once.""",
         {"per stream": _relative("idle", ["server_kb"], " kB")},
     ),
     "threads": (
         "Server threads on free-threaded Python",
-        """`serve_workers(threads=True)` builds the 100 rows for 32 calls in flight on 16 connections. The client
-        replays frames, but it runs on the same cores: two threads can double the rate only on three or more.""",
+        """The server runs with `serve_workers(threads=True)`, and replies to each call with 100 rows. The client
+        keeps 32 calls in flight on 16 connections.
+
+        To use little CPU time, the client replays prepared HTTP/2 frames. It still shares the machine with the
+        server, so two server threads can double the call rate only on three or more cores.""",
         {
             "server CPU per call": _relative("rows-100", ["server_us"]),
             "calls/s": _relative("rows-100", ["rate"], ""),
@@ -206,13 +235,15 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "large": (
         "Importing a large API",
-        "A new process that has loaded the library imports 2,000 messages from cached bytecode, and uses three.",
+        """A new process loads the library, then imports 2,000 message classes from cached bytecode, and uses three
+        of them. The table leaves out the cost of loading the library.""",
         {"CPU": _relative("import", ["cpu_ms"], " ms"), "memory": _relative("import", ["size_mb"], " MB")},
     ),
     "codec": (
         "Messages without a call",
-        """A wide message has 200 fields, of which 5 are set. In the last column protobuf in C is far ahead, because it
-        creates Python objects only for what is read.""",
+        """The table shows the CPU time to encode or decode one message. A *wide* message has 200 fields, of which 5
+        are set. In the last column, protobuf in C is far ahead, because it creates Python objects only for the
+        fields that the program reads.""",
         {
             "wide, encode": _value("wide-encode", ["cpu_us"]),
             "wide, decode": _value("wide-decode", ["cpu_us"]),
@@ -221,8 +252,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "raw": (
         "Calls and streams without a codec",
-        """An echo of 100 bytes, or of 3 MB. Streams are measured per message.
-        pygrpc-native is a server in Rust, called by our client.""",
+        """The server echoes raw bytes: 100 bytes per message, except in the column *3 MB*. For streams, the CPU
+        time is per message and not per call. pygrpc-native is a server written in Rust, which orbit_net's client
+        calls.""",
         {
             "one at a time": _relative("one-by-one"),
             "64 in flight": _relative("unary"),
@@ -234,10 +266,15 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "link": (
         "A distant link",
-        """Elapsed time with default settings, through a relay with a round trip of 100 ms, 100 Mbit/s and a queue of
-        200 ms. The relay models neither loss nor slow start. A stream has 16 MB in 256 messages, and
-        *warm* follows the same transfer on its connection. Percentages are of the link's rate, from request to end. The
-        snapshot's time is that of adding a Raft member, from connecting until it has restored the state.""",
+        """The table shows how long transfers take over a simulated network, with default settings. A relay between
+        client and server adds a round trip of 100 ms, limits the rate to 100 Mbit/s, and queues up to 200 ms of
+        data. The relay models neither packet loss nor TCP slow start.
+
+        - A *stream* carries 16 MB in 256 messages, *down* to the client or *up* to the server.
+        - A *warm* transfer is the second of two identical transfers on one connection.
+        - A percentage is the throughput from the request to the end of the transfer, as a share of the link's rate.
+        - The *snapshot* column shows the time to add a Raft member, from connecting until the new member has
+          restored the leader's snapshot.""",
         {
             "stream down": _elapsed("stream-down"),
             "stream down, warm": partial(_percent, "stream-down"),
@@ -251,11 +288,21 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "overload": (
         "Overload",
-        """Goodput: replies within a deadline of 1 s, as a share of capacity, measured once for 8 s after 2 s of load.
-        Calls arrive at random whatever the replies do. A sleep stands in for the work, and the capacity leaves out the
-        runtime's own cost. A handler that *computes* holds the event loop for 10 ms. One that *waits* holds one of four
-        slots for 40 ms, in orbit_net behind `ConcurrencyLimit()`. The nodes have 300 durable actors on the key space,
-        whose method holds the loop for 20 ms. Recovery is the time until the last failure in the 3 s after a load.""",
+        """Calls arrive at random times, at 0.8, 2 or 5 times the server's capacity, whether or not earlier calls
+        have been answered. The percentages are *goodput*: the rate of replies that arrive within their deadline of
+        1 s, as a share of the capacity. Each load runs for 2 s, and is then measured once for 8 s.
+
+        A sleep stands in for the work of a call. The capacity is computed from that sleep alone, without the
+        runtime's own cost. There are three workloads:
+
+        - *computes*: the handler blocks the event loop for 10 ms.
+        - *waits*: the handler holds one of four slots of a pool for 40 ms. The orbit_net server uses
+          `ConcurrencyLimit()`.
+        - *three nodes*: a cluster hosts 300 durable actors, and stores their state in its built-in key space. Each
+          call blocks a node's event loop for 20 ms.
+
+        After each load, calls continue at a low rate for 3 s. *Recovery* is the time from the end of the load to
+        the last of those calls that fails.""",
         {f"at {load}×": partial(_percent, load) for load in LOADS}
         | {
             "failed at 0.8×": lambda samples, peer: f"{max(samples[peer]['0.8']['failed']):g}",
@@ -265,17 +312,26 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "isolation": (
         "Isolation",
-        """One client sends an input in a loop to a new server with default settings. Another starts a small call every
-        20 ms, with a deadline of 1 s; a failed call counts in the median with the time it took. A stall is the elapsed
-        time in which the server's event loop ran no timer. Each row is measured once, for 1.5 to 15 s: until a call of
-        the first client has ended or, if its calls stay open, until the server's memory stops growing.
+        """This benchmark shows how much one abusive client harms a server and its other clients. The abusive client
+        sends the row's input in a loop to a new server with default settings. The *other client* starts a small
+        call every 20 ms, with a deadline of 1 s. Its median latency includes the calls that failed, each with the
+        time until it failed. A *stall* is a period in which the server's event loop ran no timer.
 
-        A compressed message has at most 17 kB, and expands to 4 MB. JSON is sent over Connect, with `web=True`. The
-        unary call gets 256 messages of 1 MiB, and the flood keeps 800 checks in flight.
+        Each row is measured once, for 1.5 to 15 s. Within those bounds, the measurement lasts until one of the
+        abusive client's calls has ended. If that client's calls stay open, it lasts until the server's memory stops
+        growing.
 
-        In the rows marked *1 GiB*, that is the server's address space (`RLIMIT_AS`), and the client opens 100 calls on
-        each of 256 connections. Their messages are compressed, or stop after 3 of 4 MB. The other servers have 4 GiB,
-        or a third of the RAM if that is less. grpc.aio uses protobuf in C.""",
+        The inputs have these sizes:
+
+        - A compressed message has at most 17 kB, and expands to 4 MB. The JSON input is sent over Connect, to a
+          server with `web=True`.
+        - In *many messages on a unary call*, the client sends 256 messages of 1 MiB.
+        - In *flood of health checks*, the client keeps 800 checks in flight.
+        - In the rows marked *1 GiB*, the client opens 100 calls on each of 256 connections. The *open calls* send
+          compressed messages. Each of the *unfinished messages* stops after 3 of its 4 MB.
+
+        The mark *1 GiB* is the limit on the server's address space (`RLIMIT_AS`). In the other rows, that limit is
+        4 GiB, or a third of the RAM if that is less. The grpc.aio server uses protobuf in C.""",
         {
             "longest stall": _value("trial", ["stall_ms"], " ms"),
             "other client, median": _value("trial", ["median_ms"], " ms"),
@@ -286,17 +342,19 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "options": (
         "TLS, compression, pools and telemetry",
-        "The echo on asyncio, with one option at a time. Traces include creating the caller's span context.",
+        """orbit_net runs the echo benchmark on asyncio, with one option enabled in each row. The figures for traces
+        include the cost of creating the caller's span context.""",
         {"100 bytes, 64 in flight": _relative("unary"), "10 kB of JSON, 16 in flight": _relative("text")},
     ),
     "gzip": (
         "Compression",
-        "The echo with gzip in both directions, at each library's default level.",
+        """The server echoes each request. Both directions use gzip, at each library's default level.""",
         {"10 kB of JSON, 16 in flight": _relative("text")},
     ),
     "blocking": (
         "Blocking clients and handlers",
-        "The echo of 100 bytes, or of 3 MB, on one channel.",
+        """The client's threads share one channel, and the server echoes their requests. A request has 100 bytes,
+        except in the column for 3 MB.""",
         {
             "1 thread": _relative("one-thread"),
             "8 threads": _relative("threads"),
@@ -305,29 +363,39 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "start": (
         "Start-up",
-        "A new process imports the library, opens a blocking channel and makes one call. Python's start is excluded.",
+        """A new process imports the library, opens a blocking channel and makes one call. The times exclude the
+        start of the Python interpreter.""",
         {title: _relative("start", [name], " ms") for title, name in (("CPU", "cpu_ms"), ("elapsed", "wall_ms"))},
     ),
     "web-server": (
         "Serving JSON over HTTP/1.1",
-        """Server CPU per Connect call with a string of 100 bytes, from connectrpc's client. Each request has a new
-        `traceparent` and `x-request-id`. connectrpc's server runs on uvicorn with httptools and uvloop.""",
+        """The table shows the server's CPU time per Connect call. connectrpc's client makes the calls, each with a
+        string of 100 bytes, and with new `traceparent` and `x-request-id` headers. connectrpc's server runs on
+        uvicorn with httptools and uvloop.""",
         {title: _relative(work, ["server_us"]) for title, work in _WEB.items()},
     ),
     "web-client": (
         "Calling over HTTP/1.1",
-        "Client CPU per Connect call to our server, with the same headers, and the same message in binary.",
+        """The table shows the client's CPU time per Connect call to an orbit_net server. The headers and the
+        message are those of the previous section, but the message is encoded as binary protobuf instead of JSON.""",
         {title: _relative(work, ["cpu_us"]) for title, work in _WEB.items()},
     ),
     "memory": (
         "Memory per idle connection",
-        "The growth of resident memory from 400 to 800 connections that have each served one call, measured once.",
+        """The number of connections grows from 400 to 800, and each serves one call and then stays idle. The table
+        shows the growth of resident memory per added connection, measured once.""",
         {side: _value("idle", [f"{side}_kb"], " kB") for side in ("client", "server")},
     ),
     "durable": (
         "Durable actors",
-        """Calls per second on one node, with 64 actors and their callers in its process. A bare write saves a record of
-        the same size through the same store. The key space and etcd have one member.""",
+        """One node hosts 64 actors, and their callers run in the node's process. The table compares the rate of
+        durable calls, per second, with two baselines:
+
+        - A *bare write* uses no actor. It saves a record of the same size as an actor's, in the same store.
+        - A *stateless call* goes to an actor that saves nothing.
+
+        The last column divides the rate of durable calls by the lower of the two baselines. The key space and etcd
+        each run with one member.""",
         {
             "bare writes": _rate("bare"),
             "stateless calls": _rate("stateless"),
@@ -337,28 +405,38 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "activation": (
         "An actor's first call",
-        """The first call against the second, in CPU time summed over three nodes with the Raft directory. The first
-        places and claims the actor. A durable actor also loads its state then, and saves it in both calls.""",
+        """An actor's first call costs more than its second, because the first call also assigns the actor to a
+        node, which then claims it. A durable actor also loads its state in the first call, and saves its state in
+        both calls.
+
+        A cell such as "3× of 500 µs" means that the second call takes 500 µs, and the first call three times as
+        much. These are CPU times, summed over three nodes that use the Raft directory.""",
         {title: partial(_first_call, work) for title, work in _CALLERS.items()},
     ),
     "raft-messages": (
         "Raft messages per actor call",
-        """Requests and responses between three nodes with the Raft directory, as the median of consecutive calls from
-        a follower. One write takes four. The further node is the other follower, which calls active actors.""",
+        """The table counts the Raft messages, both requests and responses, that three nodes exchange for one actor
+        call. The nodes use the Raft directory, where one write takes four messages. Each figure is the median of a
+        series of calls that a follower makes one after another.
+
+        In the last column, the actors are already active, and the other follower calls each of them for the first
+        time.""",
         {
             "durable call": _value("durable", ["messages"], ""),
             "stateless first call": _value("first", ["messages"], ""),
-            "first call from a further node": _value("further", ["messages"], ""),
+            "first call from another node": _value("further", ["messages"], ""),
         },
     ),
     "raft": (
         "Raft",
-        "Writes of 100 bytes per second, to the leader of three nodes that sync their logs. Here, higher is better.",
+        """The table shows writes per second, so higher is better. Each write has 100 bytes, and goes to the leader
+        of three nodes that sync their logs to disk.""",
         {title: _relative(work, ["rate"], "") for title, work in _CALLERS.items()},
     ),
     "transactions": (
         "Two-phase commit",
-        "Transactions per second, with a coordinator and two participants that sync their logs.",
+        """The table shows transactions per second. A transaction has a coordinator and two participants, which sync
+        their logs to disk.""",
         {title: _rate(work) for title, work in _CALLERS.items()},
     ),
 }
