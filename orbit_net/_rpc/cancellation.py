@@ -45,9 +45,12 @@ delivered the handler has its exception; cleanup runs true           false      
 expired   the cleanup has taken too long              true           false                 irrelevant
 ========= =========================================== ============== ===================== ================
 
-``_delivered`` means that nothing remains to be done to deliver the exception, so it is already true in *requested*. In
-*pending*, the shield is raised for only one step, in one case: a scope of the handler itself was cancelled just before
-the call was, and that scope must get to catch its own exception. The transitions are:
+``_delivered`` means that nothing remains to be done to deliver the exception, so it is already true in *requested*.
+
+In *pending*, the shield is off, with one exception. If one of the handler's own scopes was cancelled just before the
+call was, that scope must get to catch its own exception. The shield is then raised for one step.
+
+The transitions between the states are:
 
 ========= ================================================================= ==========
 From      Event                                                             To

@@ -1,4 +1,4 @@
-"""The description of a failed call's span, which holds no value of a request.
+"""Builds the description of a failed call's span, without the request values that the library's messages quote.
 
 Some of the library's own status messages quote the request, to help its sender. Spans go to a backend that many people
 read, so a span keeps only the fixed part of such a message. These messages are recognized by their text, because on a

@@ -4,10 +4,11 @@ A close waits for the resource's work: its tasks, calls and actor turns. If that
 Shutdown RPC does, it would wait for itself. So the close runs in a task of its own, and a caller that is part of the
 work does not wait for the close to finish.
 
-A harder case is a close that is called by a *descendant*: a task that the work has started. Context variables show
-which work a task descends from, but not whether that work awaits the task: ``asyncio.gather`` and a forgotten
-``asyncio.create_task`` look alike. So a descendant waits for the close, as an unrelated task would. If the work does
-await that descendant, the two deadlock until a grace period ends.
+A harder case is a close that is called by a *descendant*: a task that the resource's work has started. Waiting is safe
+for a descendant only if the work is not awaiting that descendant. This cannot be determined: context variables show
+which work a task descends from, but a task of ``asyncio.gather`` and a forgotten ``asyncio.create_task`` look alike. So
+a descendant waits for the close, as an unrelated task would. If the work does await that descendant, the two block each
+other until a time limit (the grace period) ends the wait.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Publishes whether a node serves and reaches its peers, so that the metrics show what ``orbit-net status`` does."""
+"""Publishes for the metrics what ``orbit-net status`` shows: whether a node is serving, and can reach its peers."""
 
 from __future__ import annotations
 

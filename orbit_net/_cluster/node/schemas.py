@@ -1,4 +1,4 @@
-"""A node's part in the check of stored schemas: at its start, in its status, and before a migration."""
+"""Checks a node's actor classes against the stored schemas: at startup, for its status, and before a migration."""
 
 from __future__ import annotations
 

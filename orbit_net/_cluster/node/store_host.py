@@ -1,4 +1,4 @@
-"""The services that a node provides to the guard of its state store, including the withdrawal of durable actor types.
+"""The operations that a node offers to its state store's guard, such as withdrawing durable actor types.
 
 To *withdraw* a type, a node does three things. It declines to activate actors of that type, as a node at its capacity
 does. It removes the type from its entry in the directory. And it deactivates the type's active actors. Those actors

@@ -5,9 +5,9 @@ The network may drop the packets that close the connection. Or the backend may b
 timeout ends that wait, and the backend does not watch its socket meanwhile.
 
 To terminate a backend, the client must find it, but behind a connection pooler it does not know the backend's process
-ID. So each transaction holds a shared advisory lock whose key identifies the client's connection, and the client looks
-for the backend that holds this lock. Without a pooler, the lock is also held between transactions, so that idle
-backends can be found too.
+ID. So the client marks its backends: each transaction holds a shared advisory lock whose key identifies the client's
+connection. After closing that connection, the client looks for the backend that still holds the lock. If there is no
+pooler, the lock is also held between transactions, so that idle backends can be found too.
 """
 
 from __future__ import annotations

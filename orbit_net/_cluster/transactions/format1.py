@@ -1,8 +1,8 @@
 """Reads transaction logs in the first on-disk format (format 1, SQLite databases), to migrate them.
 
-Transaction IDs of format 1 have no log ID and no number, so the migration sets both to 0. Such IDs are then ordered by
-their creation time, as they were in format 1. Their coordinator still presumes that a transaction without a decision is
-aborted.
+A current transaction ID contains a log ID and a number. IDs of format 1 have neither, so the migration sets both to 0.
+Migrated IDs are then ordered by their creation time, as they were in format 1. Presumed abort still applies to migrated
+transactions: if the coordinator has no decision for one, it counts as aborted.
 """
 
 from __future__ import annotations

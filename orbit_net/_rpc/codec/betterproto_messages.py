@@ -5,9 +5,9 @@ oneof, and checks few types and ranges. Programs may rely on that leniency. So w
 message, the message's own class serializes it instead. Classes that orbit_net has generated get no such fallback, and
 valid messages never need it.
 
-To convert such a message to JSON, this module first serializes it and parses it back. Applied directly to the message,
-the libraries' JSON conversion would give a different or invalid value: for example, ``None`` in an int64 field becomes
-``"None"``.
+The fallback for JSON has an extra step: this module first serializes the message and parses it back, and only then
+calls the library's JSON conversion. Converting the original message could give a different or invalid value. For
+example, ``None`` in an int64 field would become ``"None"``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Reports to the meter (:mod:`.meter`) before a message class's own parser runs.
+"""Reports the work of a message class's own parser to the decoding meter (:mod:`.meter`), before the parser runs.
 
-For a known parser, the report is an estimate of its work. Any other parser is reported as the program's own code.
+Other libraries' parsers do not count their work. For the parser of a known protobuf library, this module therefore
+reports an estimate, based on the message's size. For any other parser, it notifies the meter that the program's own
+code is about to run, since such code may need to run in the event loop's thread.
 """
 
 from __future__ import annotations

@@ -16,10 +16,11 @@ acknowledgement, with the bytes that arrive meanwhile, is a *probe*, from which 
 PING is sent only after DATA has followed the previous acknowledgement. A peer resets its count of early PINGs when it
 sends DATA, so it never takes these PINGs for abuse (gRFC A8).
 
-The estimate is divided among the streams of a probe, and is applied in three ways:
+The estimated BDP is divided among the streams that have received data during a probe. It is applied in three ways:
 
-- A stream's window grows when the window, and not the reader, is the limit. That is the case if the reader has consumed
-  bulk data during the same probe in which the data arrived, and waits for more (``_on_starved``).
+- A stream's window grows if the stream is held back by its window, and not by a slow reader. The sign is that the
+  reader has consumed bulk data during the same probe in which the data arrived, and now waits for more
+  (``_on_starved``).
 - An awaited large message gets its credit piece by piece, so that it does not fill the bottleneck's queue (``_pace``).
 - After a transfer, SETTINGS raise the initial window, which saves the next transfer a round trip (``end_transfer``).
 
@@ -27,12 +28,16 @@ On the link above, a client reads a stream of small messages. The first 32 KiB s
 256 KiB and waits, so its window grows towards the estimate. A second stream whose reader has stopped never waits, and
 keeps its 256 KiB.
 
-A reader may stop at any time, and we must then buffer all the credit that its stream has. So each connection has two
-limits. The growth of all windows together is at most ``_MAX_GRANTS``, and one stream gets at most a quarter of what is
-left of that. A raised initial window is lowered again once it has let ``_MAX_SURPLUS`` of unread bytes pile up.
+A reader may stop at any time, and we must then buffer as many bytes as its stream has credit for. To bound that memory,
+each connection has two limits:
 
-The estimate has two sizes. ``link.tight`` just fills the link, and is used when streams share it. ``link.ample`` is
-twice that, for a stream that is alone and so can delay no other call.
+- All windows together may grow by at most ``_MAX_GRANTS`` bytes. One stream gets at most a quarter of the unused part
+  of that amount.
+- A raised initial window is lowered again once it has let ``_MAX_SURPLUS`` unread bytes pile up.
+
+The BDP estimate comes in two sizes. ``link.tight`` is just enough to fill the link, and is used when several streams
+share the link. ``link.ample`` is twice as large, and is used for a stream that is alone, since its excess data can
+delay no other call.
 """
 
 from __future__ import annotations

@@ -24,9 +24,9 @@ latency above it counts as time in the queue.
 4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a
    quarter and latency has not halved, the backend itself has become slow. The limit ends, and that latency is the new
    baseline.
-5. **Try again.** After a limit has ended, all calls may keep timing out. The backend could then recover unnoticed,
-   because its long queue would still make every call late. So if a limit has helped a method before, the method gets a
-   limit again after a while.
+5. **Try again.** Suppose that a limit has ended, and all calls keep timing out. If the backend now recovers, the server
+   cannot notice, because the backend's long queue still makes every call late. So after a while the server limits the
+   method again, provided that a limit has helped that method before.
 
 An example
 ----------

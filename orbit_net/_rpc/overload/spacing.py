@@ -41,8 +41,9 @@ calls' computation anyway. If the prediction is wrong, four bounds limit the har
 - Only a call's first computing step counts. So a long computation that yields regularly books just one of its slices.
 - A call that ends without computing returns its booking, and lowers the predicted cost. A single expensive call does
   not raise the predicted cost.
-- After 0.25 s, spacing continues only while the method keeps the loop about half busy. So spacing soon releases calls
-  that only wait, such as long polls, or calls to a backend that has stopped responding.
+- Spacing holds calls back for longer than 0.25 s only if the method's calls really compute, and keep the loop about
+  half busy. So spacing soon stops delaying calls that only wait, such as long polls, or calls to a backend that has
+  stopped responding.
 """
 
 from __future__ import annotations

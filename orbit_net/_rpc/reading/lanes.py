@@ -8,8 +8,9 @@ Within a lane, peer addresses take turns, and so do the connections of one addre
 A3 of one host are waiting, and then B1 arrives from another host. They are decoded in the order A1, B1, A2, A3.
 
 A program may poll for a message, by receiving with a short timeout again and again. Each timeout cancels the message's
-wait in its lane. If the message then rejoined the lane at the back, it would never reach the front. So messages whose
-wait was cancelled go into a separate queue, ordered by age, and the lane takes every second message from there.
+wait in its lane. If the message then rejoined the lane at the back, it would never reach the front. So each lane has a
+second queue, ordered by age, for messages that return after a cancelled wait. The lane alternates between its two
+queues: it decodes one message from the ordinary queue, then one from the second queue, and so on.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The messages of ``send_nowait`` and ``broadcast`` that wait for a call's hooks, or for an earlier send.
 
-The hooks (an interceptor's ``on_send``) run only after ``send_nowait`` or ``broadcast`` has returned. A hook may change
-the message, or look up the current call. So the hooks of each call get their own copy of the message, and run in that
-call's context.
+The hooks are the ``on_send`` functions of interceptors. They run later, after ``send_nowait`` or ``broadcast`` has
+returned. A hook may change the message, so each call's hooks get their own copy of it. A hook may also look up the
+current call, so it runs in the context of the call that the message is sent on.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """The timers of one connection: keepalive, idle time, maximum age, peer timeouts and shutdown.
 
-A transfer that is making progress is not timed out, because the timers count from its last progress. The one exception
-is the end of a grace period, which closes the connection regardless. Progress means that the peer has sent something,
-or that :class:`Delivery` has seen our own bytes advance towards the peer.
+The timers count from a transfer's last progress, so a transfer that is making progress is not timed out. Progress means
+that the peer has sent something, or that :class:`Delivery` has seen our own bytes advance towards the peer.
+
+There is one exception. When the grace period of a closing connection ends, the connection is closed even if a transfer
+is still making progress.
 """
 
 from __future__ import annotations

@@ -26,9 +26,9 @@ happens to a later piece depends on when it comes:
 The queue therefore costs little. A loop with short passes runs one extra callback per window, and an idle loop runs
 none. No piece waits for a timer, so input is processed even if the clock is frozen.
 
-Waiting pieces run in batches, called *rounds*. A pass has at most one round, and each round has a window of its own.
-After a long round, the next few passes have no round. A call needs several passes to finish, and this gap keeps it from
-being delayed by a long round in every one of them.
+Waiting pieces run in batches, called *rounds*. A pass has at most one round, and each round has a window of its own. A
+call needs several passes to finish, and would be slow if each of those passes had a long round. So after a long round,
+the next few passes have no round.
 
 Rounds take the pieces in the order of weighted fair queueing. Each piece gets a *tag*, which is its position in the
 order. The tag is a starting point that all connections share, plus the bytes that wait ahead of the piece on its own
@@ -50,18 +50,24 @@ one of 5,000 bytes. Each piece counts 128 bytes more, for its fixed cost.
 The length of a round
 ---------------------
 
-If other tasks make the passes long, rounds get longer too, so that input keeps its share of the loop. There is one
-exception: rounds do not grow while many connections wait in this queue and calls also wait to start (in the pacer, see
-below). In that situation, the other tasks are mostly the calls that earlier rounds have read. A longer round would read
-more calls, which would make the next pass and its round longer still, until heartbeats came too late.
+If other tasks make the passes long, rounds normally get longer too, so that input keeps its share of the loop.
+
+Under overload, that growth would feed itself, because the other tasks are then mostly the calls that earlier rounds
+have read. A longer round would read more calls, which would make the next pass and its round longer still, until
+heartbeats came too late. So, as an exception, rounds keep their basic length when both of these signs of overload are
+present:
+
+- Many connections have pieces waiting in this queue.
+- Calls that were already read are waiting to start.
 
 The pacer
 ---------
 
 The *pacer* is a separate queue, in which calls wait to start after their input was read. It starts them mostly by age,
-and sheds calls if their waits show overload. The fair queue never sheds anything. Its length is bounded all the same:
-each waiting piece is a task of a connection or a stream, and the numbers of both are limited.
-``docs/internals/overload.md`` shows how the two queues work together.
+and sheds calls if their waits show overload. ``docs/internals/overload.md`` shows how the two queues work together.
+
+Unlike the pacer, this module's queue never sheds anything. Its length is still bounded, because each waiting piece is a
+task of a connection or a stream, and the numbers of connections and streams are limited.
 """
 
 from __future__ import annotations

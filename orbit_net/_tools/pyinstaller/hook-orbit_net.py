@@ -1,4 +1,4 @@
-"""The parts of a frozen program that no import statement names: modules with computed names, and the API page."""
+"""Lists what PyInstaller cannot find from imports: modules with computed names, and the files of the API page."""
 
 import sys
 from importlib.util import find_spec

@@ -5,8 +5,9 @@ compute afterwards. Hundreds of them may start before the first one computes. Th
 event loop, and delay the renewal of the lease. So once user code has run for 0.25 s in a pass, further methods wait for
 the pacer before they resume.
 
-While a method waits to resume, a timeout around its completed await does not fire. The exception is a timeout around a
-sleep on trio, because trio implements the end of a sleep as a cancellation.
+This extra wait does not trigger the method's own timeouts. If an await has completed in time, a timeout around that
+await does not fire while the method waits for the pacer. The exception is a timeout around a sleep on trio, which can
+still fire, because trio implements the end of a sleep as a cancellation.
 """
 
 from __future__ import annotations

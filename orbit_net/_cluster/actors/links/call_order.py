@@ -49,9 +49,10 @@ reached it along the same path:
    forwarding node.
 5. Once one is rejected, those that were sent behind it are rejected too, since they would run before its retry.
 
-Invocations belong to the same trail if they have the same sender and the same count of ``attempts``. A line gives all
-invocations on one route the same count, and each node that forwards them adds one. Callers that use the same gateway
-may share a trail, which does no harm. The count has two purposes:
+Each invocation carries a count, ``attempts``. The caller's line gives the same count to all invocations on one route,
+and each node that forwards them adds one. A forwarding node puts invocations into the same trail if they have the same
+sender and the same count. (Callers that use the same gateway may therefore share a trail, which does no harm.)
+Separating trails by the count has two purposes:
 
 - Stale caches may send an invocation round a loop of nodes. Its count is higher in each lap, so it meets a new trail,
   and leaves the loop as soon as the caches allow.
@@ -101,9 +102,10 @@ invocations stay open for seconds after the actor has a new host. So on evidence
 - For a client, the evidence is a timeout on its link to a gateway, after which no response arrives on that link for a
   moment.
 
-A killed host refuses connections until its lease ends. Meanwhile each invocation is retried with a growing backoff. The
-oldest invocation has failed most often, so its backoff grows longest, and would hold up the whole line. So when a later
-invocation is ready to be sent, the backoffs of the earlier ones end within ``_BACKOFF_HOLD`` seconds.
+A killed host refuses connections, and remains the actor's host until its lease ends. Meanwhile each invocation is
+retried with a growing backoff. The oldest invocation has failed most often, so its backoff grows longest, and would
+hold up the whole line. To prevent that delay, the line shortens the backoffs: once a later invocation is ready to be
+sent, the earlier ones wait at most ``_BACKOFF_HOLD`` more seconds.
 
 What is not ordered
 -------------------
@@ -114,10 +116,11 @@ What is not ordered
 - An invocation that the actor's node rejects for overload leaves its line. Later ones may have been accepted already,
   and its backoff must not hold up methods that do have capacity.
 - A turn that has run and is repeated, after a transaction conflict or a stale save, follows those that ran meanwhile.
-- Invocations that are still unanswered when a line stops waiting for its old route (rule 3). That wait has a time
-  limit, because a response may never come: the invocation may be a long poll of a method that the caller does not know
-  to be re-entrant, or its node may have failed unnoticed. To keep the order, the wait only has to last until the
-  invocation has reached the new host's mailbox, and not until it has run.
+- Invocations that are still unanswered on the old route when a line takes a new route. Rule 3 makes the line wait for
+  their responses, but only for a limited time, because a response may never come. For example, the invocation's node
+  may have failed unnoticed, or the invocation may be a long poll of a method that the caller does not know to be
+  re-entrant. Even after the time limit, the order is kept if the invocation has reached the new host's mailbox by then:
+  it need not have run.
 """
 
 from __future__ import annotations

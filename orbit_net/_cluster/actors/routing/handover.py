@@ -7,9 +7,9 @@ second activation:
 
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other for the same actor, the one with the higher hash wins.
-2. A stand-in queries every peer. A primary need not query a peer that has reported that it is not a stand-in for any
-   actor, so a stable cluster sends no queries. That report stops counting when the peer itself sends a query about one
-   of the primary's actors, since the peer may then become a stand-in.
+2. A stand-in queries every peer. A primary skips each peer that has reported that it hosts no actor as a stand-in, so a
+   stable cluster sends no queries. If such a peer later sends a query about one of the primary's actors, the peer may
+   be about to become a stand-in. The primary then discards the peer's report, and no longer skips that peer.
 3. When a primary returns, its stand-ins deactivate its actors. By rule 1, the primary activates each actor only after
    that deactivation.
 

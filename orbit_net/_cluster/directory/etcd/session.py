@@ -36,10 +36,10 @@ nodes delete it in two ways:
        B  reads from a member at 41          "my lease", but below the floor: discarded
        B  reads through Raft                 A's lease: B forwards the call
 
-The exception is a third party that deletes the key or revokes the lease, such as an operator, or a second process with
-B's name. B may then still claim the actor at the earlier revision. The same can happen with a linearizable read whose
-response is slow, and the same two safeguards limit the harm: B's incarnation ends, and B's fencing token is lower than
-the next owner's.
+This reasoning fails if a third party deletes the key or revokes the lease. That party could be an operator, or a second
+process with B's name. B may then claim the actor on the basis of a read from before the deletion. Reading through Raft
+would have the same risk whenever the response is slow. In both cases, two safeguards limit the harm: B's incarnation
+(its membership under that lease) ends, and B's fencing token is lower than the next owner's.
 """
 
 from __future__ import annotations

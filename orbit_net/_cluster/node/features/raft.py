@@ -1,4 +1,4 @@
-"""Raft as a feature of a node, with the key space unless the program brings its own state machine."""
+"""Runs Raft on a node, to replicate either the program's own state machine or the built-in key-value store."""
 
 from __future__ import annotations
 

@@ -4,9 +4,12 @@ A node accepts connections and reports its ID even while it is not in the direct
 must wait for the directory, which it may never reach. An invocation that waited for such a lookup would time out, and
 its caller could not know that it has not run.
 
-Only invocations that need a lookup are rejected: a node without a lease still forwards to the owners that it has
-cached. Senders without a node ID, such as ``orbit-net invoke`` and Orbit-RS, do not retry, so the router exempts their
-invocations from this rejection.
+Two kinds of invocation are not rejected:
+
+- An invocation that needs no lookup, because the node has cached the actor's owner. The node forwards it even without a
+  lease.
+- An invocation from a sender without a node ID, such as ``orbit-net invoke`` or Orbit-RS. Those senders do not retry,
+  so the router exempts them.
 """
 
 from __future__ import annotations

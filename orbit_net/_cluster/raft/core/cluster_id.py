@@ -1,4 +1,4 @@
-"""The cluster ID, by which Raft nodes recognise members of their own cluster, and the guard against a second one."""
+"""The cluster ID, by which Raft nodes recognise members of their cluster, and the guard against a second cluster."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Estimates the most memory that a small message can take once it is decoded, as a multiple of its encoded size.
 
-The decoder does not count its work for a small message, so the bound is derived from the message's class. It can be
-high: an empty message in a list takes two bytes on the wire, but kilobytes in memory if its class has many fields.
+The decoder does not measure what it allocates for a small message, so the estimate is an upper bound that is derived
+from the message's class. The bound can be high: an empty message in a list takes two bytes on the wire, but kilobytes
+in memory if its class has many fields.
 """
 
 from __future__ import annotations

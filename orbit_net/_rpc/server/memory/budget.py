@@ -49,11 +49,11 @@ one of three rules admits a message:
 1. The message fits the budget, because memory was freed.
 2. Its connection holds little memory, and the *reserve*, an extra half of the budget, is not used up. So one greedy
    client does not delay the others.
-3. No other admitted message is making progress. If half-received messages fill the budget, memory is freed only when
-   one of them is finished. So one message at a time is admitted.
+3. No other admitted message is making progress. This rule prevents a deadlock: if half-received messages fill the
+   budget, no memory is freed until one of them is finished. The rule admits one message at a time.
 
-If handlers hold the memory, and not half-received messages, rule 3 is normally not needed, because handlers free their
-memory by themselves. Whether it then applies depends on the budget:
+The budget may also be filled by requests that handlers hold. Rule 3 is then normally not needed, because handlers free
+their memory without further input. Whether rule 3 applies in that case depends on the kind of budget:
 
 - With a configured budget, rule 3 does not apply.
 - With the default budget, rule 3 still applies until the process is nearly full, because the handler of an idle stream
@@ -69,9 +69,9 @@ Waiting alone is not enough, for three reasons:
 - Small messages never wait, but they expand when they are decoded.
 - A single message may be larger than all the memory that is left.
 
-In these cases the server must end some calls to save the process. One survey lists the calls to end, and they are ended
-in batches for as long as the danger lasts. A new survey for each batch would keep the loop busy, and a client could
-replace the ended calls meanwhile.
+In these cases the server must end some calls to save the process. A single survey of the open calls lists those to end.
+The server then works through that list in batches, for as long as it is in the state *danger*. It does not repeat the
+survey for each batch: that would keep the loop busy, and a client could replace the ended calls meanwhile.
 
 The cost
 --------

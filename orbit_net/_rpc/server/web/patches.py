@@ -1,4 +1,4 @@
-"""Parses the text of a JSON merge patch for the OpenAPI document, as ``gen`` and a node's configuration take it."""
+"""Parses a JSON merge patch for the OpenAPI document, given to ``orbit-net gen`` or in a node's configuration."""
 
 from __future__ import annotations
 

@@ -11,18 +11,21 @@ Listing deleted actors in the reminder index would avoid the scan, but is not do
 - Nodes of those releases would invoke each listed actor whenever they poll the index.
 - Invoking an actor runs its ``on_activate``, and needs its class.
 
-A sweep needs no lease, and does not activate the actor. It never overwrites a save, because its write succeeds only if
-the record still has the version that the sweep has read. The write leaves the record's fencing token unchanged. If the
-actor is active, its cached copy of the record does no harm: the actor stops trusting that copy well before a sweep may
-change the record.
+A sweep needs no lease, and does not activate the actor. It is safe even if the actor is active:
+
+- The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
+  has read.
+- The write leaves the record's fencing token unchanged.
+- The actor may have a cached copy of the record, but stops trusting that copy well before a sweep may change the
+  record.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::
 
     {"format":1,"after":"Order/o-17","at":1800000000000}
 
-``after`` is empty once the sweep has finished. The record is a hint: two concurrent sweeps only repeat each other's
-reads.
+``after`` is the position that the sweep has reached, and is empty once the sweep has finished. ``#sweep`` is only a
+hint: if two nodes sweep concurrently, they merely repeat each other's reads.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The converters of classes with fields: dataclasses, named tuples, typed dictionaries and protobuf messages. No I/O.
 
-If the option ``stored`` is set, a converter refuses to write an object that would be different when it is read back.
+Converters for an actor's state have the option ``stored`` set. Such a converter rejects an object that would be
+different after it is written and read back.
 """
 
 from __future__ import annotations

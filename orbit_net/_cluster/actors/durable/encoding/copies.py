@@ -4,9 +4,11 @@
 keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new object, and must not get them. The two results
 can be equal, so comparing values cannot distinguish them.
 
-So once an object is read with unknown fields, its class gets wrappers around the methods that are called to copy an
-object. Other classes are left as they are. A copy that bypasses those methods is reported when the state is saved. Only
-:mod:`unknown_fields` uses this module.
+So this module observes the copying itself. Once an object is read with unknown fields, its class gets wrappers around
+the methods that are called to copy an object. Other classes are left as they are. A copy that bypasses the wrapped
+methods does not get the unknown fields, and their loss is reported when the state is saved.
+
+Only :mod:`unknown_fields` uses this module.
 """
 
 from __future__ import annotations

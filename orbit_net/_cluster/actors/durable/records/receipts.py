@@ -9,9 +9,10 @@ Old receipts are dropped, so a missing receipt does not prove that a call is new
 a *horizon*: the time of the latest receipt that it has dropped. If a retry finds no receipt, and the call was first
 made after the horizon, the call has certainly not been applied.
 
-Only retries are checked against the horizon. Checking first attempts too would reject callers whose clocks are slow. A
-first attempt is a duplicate only if it was delayed, and its own retry has arrived before it. To detect that rare case,
-a second table records the calls that were saved during a retry.
+Only retries are checked against that horizon, because checking first attempts too would reject callers whose clocks are
+slow. In one rare case, however, a first attempt is a duplicate: it was delayed, and its own retry has arrived first and
+was applied. To recognise such a late first attempt, the actor keeps a separate table of the calls that were applied by
+a retry.
 
 The time of a call comes from its caller's clock, and a wrong clock must not affect other callers. So a receipt never
 gets a time that is in the future on the actor's clock. Instead, the actor records by how much that caller's clock is

@@ -7,9 +7,11 @@ Its stored form is the record ``#schema/Type``, or an entry of a schema file::
 The optional field ``steps`` has an upgrade step (:class:`Step`) for each earlier version. Release 0.4.0 drops that
 field when it writes the record.
 
-Release 0.5.0 stores ``"converts":["state"]`` both for an upgrade step that it has seen and for one that it has guessed.
-To distinguish the two, a record now marks a seen one with ``"certain":true``. Release 0.5.0 drops that mark when it
-writes. A schema file needs no such mark, since a wrong guess fails the check before the file is written.
+An upgrade step with ``"converts":["state"]`` converts something, but it is unknown which fields. Release 0.5.0 stores
+that value in two cases: if it has seen ``upgrade_state`` perform the step, and if it has only guessed that the step
+exists. To distinguish the two cases, this release adds ``"certain":true`` to a step that it has seen. Release 0.5.0
+drops that mark when it writes the record. A schema file needs no such mark, since a wrong guess fails the schema check
+before the file is written.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Compares two schemas: what becomes of the values that one has stored when the other reads them. No I/O.
 
-Three rules in :data:`RULES` depend on the order of several deployments: "replaced", "restored" and "reused". Their
-findings are made in :mod:`.history`.
+Three rules in :data:`RULES` depend on the order of several deployments, and not on just two schemas: "replaced",
+"restored" and "reused". :mod:`.history` checks those three.
 """
 
 from __future__ import annotations

@@ -33,12 +33,15 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
 A probe therefore has three outcomes. It *sees* an upgrade step if the hook uses a field. It *rules out* an upgrade step
 if the hook returns the state without touching it. Otherwise the probe is inconclusive, as for upgrade step 2 above.
 
-Release 0.4.0 records no upgrade steps. For schemas that it has recorded, a node guesses that the first version with a
-hook needed an upgrade step. If the probe does not see this guessed upgrade step, the node normally just warns. Unless
-the class sets ``strict_upgrades``, the node reports a gap in only two cases: the class has no hook any more, or the
-class has a new version and the probe rules the guessed upgrade step out.
+Release 0.4.0 records no upgrade steps. So for schemas that 0.4.0 has recorded, a node has to guess: it assumes that the
+first version with an ``upgrade_state`` hook needed an upgrade step. If the probe does not see this guessed upgrade
+step, the node normally just warns. It reports a gap in only three cases:
 
-A node never runs the hook on sample values. Only ``state check`` does.
+- The class sets ``strict_upgrades``.
+- The class has no hook any more.
+- The class has a new version, and the probe rules the guessed upgrade step out.
+
+A node never runs the hook on sample values. Only the command ``orbit-net state check`` does.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""The turns of repairs. They run in an activation of their own, which creates no instance and calls no hook.
+"""Applies *repairs*: the changes that an operator makes to an actor's stored record.
 
-A *repair* is an operator's change of an actor's stored record. If the actor is active, it is deactivated first: it
-finishes its queued turns and runs ``on_deactivate``. Meanwhile the repair and all later calls wait for the next
-activation. So no attribute, timer or hook that has seen the old state outlives the repair.
+No attribute, timer or hook that has seen the old state may outlive a repair. So if the actor is active, it is
+deactivated first: it finishes its queued calls and runs ``on_deactivate``. Meanwhile the repair and all later calls
+wait.
+
+The repair then runs in a separate activation, which creates no instance of the actor's class and calls none of its
+hooks. The waiting calls run in the activation after that one.
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ Such a late commit would make the cached record stale. So at first, each turn re
 The cache becomes *trusted* once this activation has written the record. The write changes the record's version, so any
 late commit then fails its version check.
 
-Reading again spares the actor a write whose only purpose would be to shut out late commits. Neither activating it nor a
-turn that only reads has to write anything.
+An activation could instead write the record as soon as it starts, just to make late commits fail. Rereading avoids that
+extra write: neither activating an actor nor a turn that only reads has to write anything.
 """
 
 from __future__ import annotations
