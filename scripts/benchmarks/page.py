@@ -23,7 +23,8 @@ The last full run: {date}, Linux on {machine}; {versions}.
 
 Unless a section says otherwise, client and server are separate processes on one machine, connected by loopback TCP. The
 machine's speed drifts, so the cases that a table compares are measured alternately. After a warm-up, each *round* runs
-every case for at least {seconds:g} s, and each figure is the median of the rounds. On another machine, even the ratios
+every case for about {seconds:g} s (less for single messages, more for clusters). Each figure is the median of the
+rounds. On another machine, even the ratios
 between cases can differ by much more than the confidence intervals shown here.
 
 The tables use this notation:

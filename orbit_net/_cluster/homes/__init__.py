@@ -5,8 +5,9 @@ cluster's original nodes, and the set of shards never changes. Each shard has on
 that stores the shard and the ID of that node's vote log. Every node stores the homes of all shards and exchanges them
 with the other nodes, so tracking the homes needs neither Raft nor etcd.
 
-A node votes for an actor only if the home of the actor's shard names the node's current vote log. A node that has lost
-its disk has a new log with another ID, so it cannot mistake that empty log for the real state.
+Before a node votes in a transaction on an actor's behalf, it looks up the home of the actor's shard. It votes only if
+the log ID in that home is the ID of its own vote log. A node that has lost its disk has a new log with another ID, so
+it cannot mistake that empty log for the real state.
 
 A cluster has no shards until a program first registers a transaction participant on one of its nodes. The nodes then
 *found* the shards: they agree on the list of shards, and store it. Before that, each node reports only a *proposal*:

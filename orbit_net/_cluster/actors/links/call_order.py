@@ -111,8 +111,9 @@ What is not ordered
 -------------------
 
 - Invocations that are overdue on a failed host. If they are repeated, they follow those that ran meanwhile.
-- Invocations that are meant to overtake a mailbox: those of re-entrant methods, those within a transaction, and the
-  runtime's own. They have no line. An earlier invocation may be waiting for them, so holding them could deadlock.
+- Invocations that may run ahead of those in the actor's mailbox: calls of re-entrant methods, calls within a
+  transaction, and calls that the runtime itself makes. They are not put in a :class:`Line`. An earlier invocation may
+  be waiting for one of them, so making that one wait could deadlock.
 - An invocation that the actor's node rejects for overload leaves its line. Later ones may have been accepted already,
   and its backoff must not hold up methods that do have capacity.
 - A turn that has run and is repeated, after a transaction conflict or a stale save, follows those that ran meanwhile.

@@ -1,7 +1,7 @@
 """Converts the path variables and query parameters of a REST call to the JSON value of its request.
 
-Names and values may be spelled as common HTTP clients write them. A value in no known spelling is passed on unchanged,
-for the JSON reader to reject.
+HTTP clients write the same value in different forms, such as ``true``, ``t`` or ``1``, and ``90s`` or ``1m30s``. This
+module accepts the common forms. It passes any other value on unchanged, and the JSON reader then rejects it.
 """
 
 from __future__ import annotations
