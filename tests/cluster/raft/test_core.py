@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from orbit_net._cluster.raft.core.log import EntryId, commit_matching
 from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
@@ -1428,3 +1429,11 @@ def lie_to(seed):
                 node.core.step(liar.message())
         node.collect()
         assert node.core.term < HIGHEST
+
+
+@pytest.mark.parametrize(("index", "term", "commit"), [(2, 1, 2), (3, 2, 3), (3, 1, 0), (2, 2, 0), (4, 2, 0)])
+def test_commit_notice_applies_only_if_the_log_has_that_entry(index, term, commit):
+    """§5.3: an entry with the same index and term shows that the logs agree up to it."""
+    entries = RaftLog(Snapshot(), log(1, 1, 2))
+    assert commit_matching(entries, EntryId(index, term)) is bool(commit)
+    assert entries.commit == commit
