@@ -35,7 +35,8 @@ ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 LONGEST := tests/cluster/|test_default_keepalive
 WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rpc/sync/test_exit.py \
-	tests/cluster/wal/test_files.py $(addprefix tests/rpc/transport/test_,socket_stream.py loss.py tls.py) \
+	tests/cluster/wal/test_files.py \
+	$(addprefix tests/rpc/transport/,sockets/test_socket_stream.py sockets/test_loss.py security/test_tls.py) \
 	-k 'not (600 and trio or every_module)'
 
 .PHONY: test-all slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio grpclib \
