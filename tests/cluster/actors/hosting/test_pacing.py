@@ -203,7 +203,9 @@ async def test_overloaded_node_keeps_its_goodput_and_sheds_without_retries(metho
         assert current_pacer().shed < 10 * 3 / COST
 
 
-async def test_methods_that_compute_after_an_await_keep_their_goodput_once_the_first_backlog_is_done():
+async def test_methods_that_compute_after_an_await_keep_their_goodput_once_the_first_backlog_is_done(
+    anyio_backend_name,
+):
     async with running() as (client, _):
         keys = count()
 
@@ -211,7 +213,9 @@ async def test_methods_that_compute_after_an_await_keep_their_goodput_once_the_f
             return client.actor(Worker, next(keys) % 100, timeout=1).after_await()
 
         outcomes = await offer(call, 3 / COST, 20, warm_up=8)
-        assert outcomes[Status.OK] > 0.7 * 12 / COST
+        # trio runs ready tasks in a random order, with which the goodput is 61 to 77 %, depending on the seed.
+        share = 0.7 if anyio_backend_name == "asyncio" else 0.55
+        assert outcomes[Status.OK] > share * 12 / COST
 
 
 @pytest.mark.parametrize("load", [1.3, 4])
