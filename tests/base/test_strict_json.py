@@ -145,9 +145,9 @@ def test_only_the_listed_modules_call_the_stdlib_json_parser():
     and a schema file are local files, which may have a BOM or be UTF-16.
     """
     readers = {
-        path.stem
+        f"{path.parent.name}/{path.stem}"
         for path in WRITTEN
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Attribute) and ast.unparse(node) in ("json.loads", "json.load", "json.JSONDecoder")
     }
-    assert readers == {"strict_json", "json_reader", "state_actors", "patches", "schema_file"}
+    assert readers == {"_base/strict_json", "json/reader", "actors/state_actors", "web/patches", "schema/file"}

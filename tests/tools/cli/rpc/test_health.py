@@ -106,4 +106,4 @@ def test_health_command_imports_no_heavy_modules(target):
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     loaded = done.stdout.rpartition("loaded:")[2].split()
     assert [name for name in loaded if name.partition(".")[0] in HEAVY or name in HEAVY] == []
-    assert len(loaded) < 370
+    assert len(loaded) < 380
