@@ -47,7 +47,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 # Two targets run at a time, because each leaves a core idle now and then. Shared files are installed beforehand.
 # silence mostly waits, so it runs as a third.
 # The last targets run alone: they measure CPU time, or hold leases in real time.
-test-all: .venv-full/group-integrations .venv-sdks/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.13 and 3.14
+test-all: .venv-full/group-integrations .venv-sdks/installed .tools/datadog/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.13 and 3.14
 	$(MAKE) -j3 $(SYNC) conformance sim-tx silence
 	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow upgrade floods interop grpcio grpclib python-3.12 python-3.15 \
 		python-pypy mutants sim-raft sim-actors pure eager $(call pick,threads,python-3.13 python-3.14 python-3.14t web-clients)
