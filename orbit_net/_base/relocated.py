@@ -77,6 +77,7 @@ _MODULES: Final = {
         "runner storage turn_context decisions locks transaction timers reference host repair repair_turns"
     ),
     ("_cluster.actors.durable", "_cluster.actors.durable.background"): ("poller backlog"),
+    ("_cluster.transactions.core", "_cluster.transactions.core"): ("step=effects"),
     ("_rpc.http2", "_rpc.http2"): ("receipts=progress"),
 }
 

@@ -61,7 +61,7 @@ _IDLE: Final = 60.0
 """Idle seconds after which a stream ends, so that its connection can be closed."""
 _MAX_AGE: Final = 600.0
 """Maximum age of a stream in seconds. Its replacement resolves the node's address again."""
-_STEP: Final = 0.01
+_SCAN_INTERVAL: Final = 0.01
 """Minimum seconds between two scans of the deadlines."""
 
 
@@ -193,7 +193,7 @@ class Exchange:
                 del self._pending[number]
                 pending_request.fail(RpcError(Status.DEADLINE_EXCEEDED, "Deadline exceeded"))
         first = min((pending_request.deadline for pending_request in self._pending.values()), default=math.inf)
-        self._due = max(first, now + _STEP)
+        self._due = max(first, now + _SCAN_INTERVAL)
 
     async def _monitor(self, wanted: Callable[[], Awaitable[bool]]) -> None:
         """Return when the stream is no longer needed and has drained. Raises if the peer stops responding."""

@@ -59,10 +59,10 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from types import TracebackType
 
-    from orbit_net._cluster.transactions.core.coordinator import CoordinatorStep
+    from orbit_net._cluster.transactions.core.coordinator import CoordinatorEffects
+    from orbit_net._cluster.transactions.core.effects import News, Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.core.records import DecisionRecord
-    from orbit_net._cluster.transactions.core.step import News, Outgoing
     from orbit_net._cluster.transactions.core.transaction import Transaction
     from orbit_net._cluster.transactions.log import DecisionLog
     from orbit_net._cluster.transactions.transport import BeginBroadcast, Cancellable, TransactionMessageSender
@@ -502,11 +502,11 @@ class TransactionCoordinator(Openable):
     async def _commit(self, transaction_id: TransactionId) -> OutcomeWaiter:
         # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
         self._check()
-        step = self._core.commit(transaction_id, current_backend().clock())
+        effects = self._core.commit(transaction_id, current_backend().clock())
         waiter = self._waiters[transaction_id] = OutcomeWaiter(transaction_id)
         if observed.transactions is not None:
             self._emit("prepare", transaction_id)
-        self._driver.do(step)
+        self._driver.do(effects)
         try:
             completion = self.config.completion_timeout
             votes = self.config.lock_timeout + self._core.transactions[transaction_id].timeout
@@ -646,7 +646,7 @@ class TransactionCoordinator(Openable):
         updated_at = max(transaction_id.created_at, int((time.time() - age) * 1_000))
         return Report(transaction.state, ReportedParticipants(transaction.participants), updated_at, transaction.homes)
 
-    # --- executing the core's steps --------------------------------------------------------------
+    # --- executing the core's effects ------------------------------------------------------------
 
     def _publish(self, news: News) -> None:
         if observed.transactions is not None:
@@ -679,15 +679,15 @@ class TransactionCoordinator(Openable):
                 reason, retryable = str(delivery.error), delivery.error.retryable
                 self._take(partial(self._core.undelivered, identity, target, reason, now, retryable=retryable))
 
-    def _answered(self, message: Vote | Acknowledge, sender: NodeId | None, now: float) -> CoordinatorStep:
+    def _answered(self, message: Vote | Acknowledge, sender: NodeId | None, now: float) -> CoordinatorEffects:
         if isinstance(message, Vote):
             return self._core.vote(message, now, sender=sender)
         return self._core.acknowledge(message, now)
 
-    def _take(self, step: Callable[[], CoordinatorStep]) -> None:
-        """Execute the step that a response causes. An invalid response is logged and ignored."""
+    def _take(self, handle: Callable[[], CoordinatorEffects]) -> None:
+        """Execute the effects that a response causes. An invalid response is logged and ignored."""
         try:
-            self._driver.do(step())
+            self._driver.do(handle())
         except TransactionRefused as error:
             _log.log(
                 self._rejection_log.level(anyio.current_time()),

@@ -10,15 +10,15 @@ import anyio
 
 from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._cluster.transactions.core.step import Step
+from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.journal import Journal
 from orbit_net._rpc.deadline import detached
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable
 
+    from orbit_net._cluster.transactions.core.effects import News, Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.core.step import News, Outgoing
     from orbit_net._cluster.transactions.journal import Log
     from orbit_net._cluster.transactions.transport import Cancellable
     from orbit_net.errors import StorageError
@@ -34,7 +34,7 @@ class Core(Protocol[Record]):
     def due(self) -> float | None:
         """Return when :meth:`tick` must next be called, or None."""
 
-    def tick(self, now: float) -> Step[Record]:
+    def tick(self, now: float) -> Effects[Record]:
         """Process the timers that are due."""
 
 
@@ -98,7 +98,7 @@ class CoreDriver(Generic[Record]):
             await self._journal.close()
 
     def stop(self) -> None:
-        """Stop executing steps. Does not wait."""
+        """Stop executing effects. Does not wait."""
         self._open = False
 
     @property
@@ -122,53 +122,53 @@ class CoreDriver(Generic[Record]):
         for asked in list(self._asking):
             asked.cancel()
 
-    # --- steps -----------------------------------------------------------------------------------
+    # --- effects ---------------------------------------------------------------------------------
 
-    def do(self, step: Step[Record]) -> None:
-        """Execute a step: send its immediate messages, persist, then send and publish the rest. Never waits."""
+    def do(self, effects: Effects[Record]) -> None:
+        """Execute effects: send their immediate messages, persist, then send and publish the rest. Never waits."""
         # After a log failure, the core's output depends on records that may be lost.
         if not self.serving:
             return
-        if step.now:
-            self._send_all(step.now)
-        self._journal.submit(step, partial(self._follow, step))
+        if effects.now:
+            self._send_all(effects.now)
+        self._journal.submit(effects, partial(self._follow, effects))
         self._alarm.nudge()
 
-    def _follow(self, step: Step[Record]) -> None:
-        self._send_all(step.after)
+    def _follow(self, effects: Effects[Record]) -> None:
+        self._send_all(effects.after)
         if self._publish is not None:
-            for news in step.news:
+            for news in effects.news:
                 self._publish(news)
 
     def _send_all(self, messages: Iterable[Outgoing]) -> None:
         for outgoing in messages:
             self._send(outgoing)
 
-    def reply(self, step: Step[Record], take: Callable[[TransactionMessage], None]) -> None:
-        """Execute a step, but pass its first message to ``take`` instead of sending it. Never waits.
+    def reply(self, effects: Effects[Record], take: Callable[[TransactionMessage], None]) -> None:
+        """Execute effects, but pass their first message to ``take`` instead of sending it. Never waits.
 
         ``take`` is called once the records that the message depends on are durable, and never if the log fails.
         """
-        if step.now:
+        if effects.now:
             # The acknowledgement of an abort depends on no record: after a crash, presumed abort gives the same result.
-            self._journal.submit(step, partial(self._follow, step))
-            take(step.now[0].message)
+            self._journal.submit(effects, partial(self._follow, effects))
+            take(effects.now[0].message)
         else:
-            self._journal.submit(step, partial(self._reply, step, take))
+            self._journal.submit(effects, partial(self._reply, effects, take))
         self._alarm.nudge()
 
-    def _reply(self, step: Step[Record], take: Callable[[TransactionMessage], None]) -> None:
-        first, *others = step.after
+    def _reply(self, effects: Effects[Record], take: Callable[[TransactionMessage], None]) -> None:
+        first, *others = effects.after
         take(first.message)
-        if others or step.news:  # most steps have only the response
-            self._follow(replace(step, after=tuple(others)))
+        if others or effects.news:  # usually there is only the response
+            self._follow(replace(effects, after=tuple(others)))
 
     async def sync(self) -> None:
         """Wait until all of the core's records are durable. Raises :class:`StorageError` if the log fails.
 
         Call this before revealing the core's state, which is ahead of the disk.
         """
-        await self._journal.written(Step())
+        await self._journal.written(Effects())
 
     def nudge(self) -> None:
         """Reschedule the timer, because the core's next deadline may be earlier."""

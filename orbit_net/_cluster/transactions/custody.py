@@ -43,6 +43,6 @@ class Custody:
 
     async def add(self, stored: Stored) -> None:
         """Add states and history durably. Raises :class:`StorageError`."""
-        step: Any = self._core._import(stored)  # the built-in logs accept checkpoint records anywhere
-        self._participants._driver.do(step)
+        effects: Any = self._core._import(stored)  # the built-in logs accept checkpoint records anywhere
+        self._participants._driver.do(effects)
         await self._participants._driver.sync()

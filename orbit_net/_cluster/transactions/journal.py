@@ -20,7 +20,7 @@ from orbit_net.errors import ConfigurationError, StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from orbit_net._cluster.transactions.core.step import Step
+    from orbit_net._cluster.transactions.core.effects import Effects
 
 
 Record = TypeVar("Record")
@@ -95,18 +95,18 @@ class Journal(Generic[Record]):
             return await to_thread.run_sync(self._log.load)
         return self._log.load()
 
-    def submit(self, step: Step[Record], follow: Callable[[], None]) -> None:
-        """Call ``follow`` once the records of this step and all earlier ones are durable, possibly immediately.
+    def submit(self, effects: Effects[Record], follow: Callable[[], None]) -> None:
+        """Call ``follow`` once the records of these effects and all earlier ones are durable, possibly immediately.
 
         Never waits. ``follow`` is not called if the log fails or is closed.
         """
         if self.failure is not None or self._closed:
             return
-        records = step.records
-        # Buffered lazy records go first, to keep the order of the steps.
+        records = effects.records
+        # Buffered lazy records go first, to keep the order of the records.
         if records and self._lazy:
             records, self._lazy = (*self._lazy, *records), []
-        self._lazy.extend(step.lazy)
+        self._lazy.extend(effects.lazy)
         if len(self._lazy) > _LAZY:
             records, self._lazy = (*records, *self._lazy), []
         # Nothing to write and nothing to wait for.
@@ -118,13 +118,13 @@ class Journal(Generic[Record]):
         elif self._written(partial(self._write, records)):
             follow()
 
-    async def written(self, step: Step[Record]) -> None:
-        """Submit a step and wait until it is durable. Raises :class:`StorageError` if the log fails or is closed.
+    async def written(self, effects: Effects[Record]) -> None:
+        """Submit effects and wait until they are durable. Raises :class:`StorageError` if the log fails or is closed.
 
         The records are written even if the caller is cancelled.
         """
         done = anyio.Event()
-        self.submit(step, done.set)
+        self.submit(effects, done.set)
         # Already durable, but every wait must still be a checkpoint.
         if done.is_set():
             await anyio.lowlevel.checkpoint()
@@ -162,7 +162,7 @@ class Journal(Generic[Record]):
             while not self._queue:
                 await self._work.wait()
             batch, self._queue = self._queue, deque()
-            # Steps without records are queued too, because their messages may depend on earlier records.
+            # Effects without records are queued too, because their messages may depend on earlier records.
             records = [record for some, _ in batch for record in some]
             self._busy = True
             raised = None

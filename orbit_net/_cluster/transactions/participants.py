@@ -48,9 +48,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from orbit_net._cluster.transactions.behaviour import Behaviour
+    from orbit_net._cluster.transactions.core.effects import Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation, TransactionVote
     from orbit_net._cluster.transactions.core.records import Voted, VoteRecord
-    from orbit_net._cluster.transactions.core.step import Outgoing
     from orbit_net._cluster.transactions.log import VoteLog
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
@@ -173,9 +173,9 @@ def observed_answer(
 def _emit_unrequested(core: ParticipantCore, message: TransactionMessage) -> None:
     """Emit the event for a delayed vote, or for a decision that came from a query or an operator."""
     if observed.transactions is not None:
-        from orbit_net._cluster.transactions.phase_stats import emit_step  # noqa: PLC0415 - loaded only when observed
+        from orbit_net._cluster.transactions.phase_stats import emit_response  # noqa: PLC0415 - loaded only when observed
 
-        emit_step(core, message)
+        emit_response(core, message)
 
 
 _TIMEOUT = 5.0
@@ -341,16 +341,16 @@ class DurableParticipants(Openable):
         answer = observed_answer(self._core, actor, order, reply.tell)
         now = anyio.current_time() if now is None else now  # shared by the requests of one frame
         if isinstance(order, Prepare):
-            step = self._core.prepare(actor, identity, order.operations, now)
-            if not step.after:  # the actor is locked; the core votes by the lock timeout at the latest
+            effects = self._core.prepare(actor, identity, order.operations, now)
+            if not effects.after:  # the actor is locked; the core votes by the lock timeout at the latest
                 self._calls.wait_turn(identity, as_text(actor), reply)
-                self._driver.do(step)
+                self._driver.do(effects)
                 return reply
         elif isinstance(order, Commit):
-            step = self._core.commit(actor, identity, now)
+            effects = self._core.commit(actor, identity, now)
         else:
-            step = self._core.abort(actor, identity, order.reason, now)
-        self._driver.reply(step, answer)
+            effects = self._core.abort(actor, identity, order.reason, now)
+        self._driver.reply(effects, answer)
         return reply
 
     async def prepare(
@@ -441,9 +441,9 @@ class DurableParticipants(Openable):
         if transaction_id not in self._core.doubtful:  # it finished in the meantime
             raise TransactionRefused(f"{transaction_id} is not in doubt on {self.node_id}")
         kind = StateKind.COMMITTED if commit else StateKind.ABORTED
-        step = self._core.on_status(transaction_id, TransactionState(kind, reason), anyio.current_time())
+        effects = self._core.on_status(transaction_id, TransactionState(kind, reason), anyio.current_time())
         # Persist an abort too: after a crash, no coordinator would repeat it.
-        self._driver.do(replace(step, records=step.records + step.lazy, lazy=()))
+        self._driver.do(replace(effects, records=effects.records + effects.lazy, lazy=()))
         await self._driver.sync()
         _log.warning(
             "in-doubt transaction %s was forced to %s on %s without its coordinator (heuristic decision): %s",

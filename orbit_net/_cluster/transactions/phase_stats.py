@@ -49,7 +49,7 @@ def emit_begin(transaction: Transaction, node: NodeId) -> TransactionId:
     return transaction.id
 
 
-def emit_step(core: ParticipantCore, message: TransactionMessage, phase: str | None = None) -> None:
+def emit_response(core: ParticipantCore, message: TransactionMessage, phase: str | None = None) -> None:
     """Emit the phase of a participant's vote or acknowledgement. ``phase`` is the requested one, if known."""
     if not isinstance(message, Vote | Acknowledge):
         return
@@ -80,7 +80,7 @@ def with_event(
 
     def on_response(answer: TransactionMessage) -> None:
         if new or (isinstance(answer, Acknowledge) and not answer.success):
-            emit_step(core, answer, "commit" if isinstance(order, Commit) else "abort")
+            emit_response(core, answer, "commit" if isinstance(order, Commit) else "abort")
         take(answer)
 
     return on_response

@@ -2,8 +2,8 @@
 
 import pytest
 
+from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.records import Decided, Failed, Finished
-from orbit_net._cluster.transactions.core.step import Outgoing, Step
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key, NodeId, StringKey
 from orbit_net.transactions import (
@@ -36,7 +36,7 @@ def begun(*actors, core=None, now=0.0, commit=True, **options):
     core.begin(identity, now, **options)
     for number, actor in enumerate(actors):
         core.add_operation(identity, TransactionOperation(str(number), actor, "add", number))
-    return core, identity, core.commit(identity, now) if commit else Step()
+    return core, identity, core.commit(identity, now) if commit else Effects()
 
 
 def vote(core, identity, actor, answer=YES, now=1.0, **options):
@@ -50,57 +50,57 @@ def acknowledge(core, identity, actor, success=True, error=None, now=2.0):
 def decided(*actors):
     core, identity, _ = begun(*actors)
     for actor in actors:
-        step = vote(core, identity, actor)
-    return core, identity, step
+        effects = vote(core, identity, actor)
+    return core, identity, effects
 
 
 def test_prepare_is_one_broadcast_to_all_participants_with_no_log_write():
-    core, identity, step = begun(A, B, A)
-    [outgoing] = step.now
+    core, identity, effects = begun(A, B, A)
+    [outgoing] = effects.now
     assert outgoing.targets == (A, B)
     assert isinstance(outgoing.message, Prepare)
     assert [operation.target_actor for operation in outgoing.message.operations] == [A, B, A]
     assert outgoing.message.timeout == 10.0
-    assert step == Step(now=(outgoing,))
+    assert effects == Effects(now=(outgoing,))
     assert core.status(identity).kind is StateKind.PREPARING
 
 
 def test_last_yes_vote_logs_the_decision_before_commit_is_sent():
     core, identity, _ = begun(A, B)
-    assert vote(core, identity, A) == Step()
-    step = vote(core, identity, B)
-    assert step.records == (Decided(identity, (A, B)),)
-    assert (step.now, step.after) == ((), (Outgoing(Commit(identity), (A, B)),))
-    [news] = step.news
+    assert vote(core, identity, A) == Effects()
+    effects = vote(core, identity, B)
+    assert effects.records == (Decided(identity, (A, B)),)
+    assert (effects.now, effects.after) == ((), (Outgoing(Commit(identity), (A, B)),))
+    [news] = effects.news
     assert (news.state.kind, news.final) == (StateKind.COMMITTING, False)
 
 
 def test_duplicate_yes_vote_counts_once():
     core, identity, _ = begun(A, B)
-    assert vote(core, identity, A) == vote(core, identity, A) == Step()
+    assert vote(core, identity, A) == vote(core, identity, A) == Effects()
     assert core.get(identity).phase is Phase.PREPARING
 
 
 def test_no_vote_sends_abort_to_the_other_participants_without_logging():
     core, identity, _ = begun(A, B, C)
     vote(core, identity, A)
-    step = vote(core, identity, B, TransactionVote.no("not enough money"))
-    [outgoing] = step.now
+    effects = vote(core, identity, B, TransactionVote.no("not enough money"))
+    [outgoing] = effects.now
     assert outgoing == Outgoing(Abort(identity, "Account/b voted NO: not enough money"), (A, C))
-    assert (step.records, step.lazy) == ((), ())
+    assert (effects.records, effects.lazy) == ((), ())
     assert core.status(identity).kind is StateKind.ABORTING
 
 
 def test_no_vote_of_the_only_participant_aborts_without_messages():
     core, identity, _ = begun(A)
-    step = vote(core, identity, A, TransactionVote.no("no"))
-    assert (step.now, step.news[0].final) == ((), True)
+    effects = vote(core, identity, A, TransactionVote.no("no"))
+    assert (effects.now, effects.news[0].final) == ((), True)
     assert core.status(identity).kind is StateKind.ABORTED
 
 
 def test_uncertain_vote_causes_the_prepare_to_be_resent():
     core, identity, _ = begun(A)
-    assert vote(core, identity, A, TransactionVote(VoteKind.UNCERTAIN, "busy")) == Step()
+    assert vote(core, identity, A, TransactionVote(VoteKind.UNCERTAIN, "busy")) == Effects()
     [outgoing] = core.tick(1.0).now
     assert outgoing.targets == (A,)
     assert isinstance(outgoing.message, Prepare)
@@ -127,14 +127,14 @@ def test_late_yes_vote_on_an_aborted_transaction_gets_an_abort():
 def test_2pc_coordinator_finishes_on_the_last_ack_without_forcing_a_log_write():
     """Losing that record costs only one more round."""
     core, identity, _ = decided(A, B)
-    assert acknowledge(core, identity, A) == Step()
-    assert acknowledge(core, identity, A) == Step()
-    step = acknowledge(core, identity, B)
-    assert (step.records, step.lazy) == ((), (Finished(identity),))
-    assert step.news[0].final
+    assert acknowledge(core, identity, A) == Effects()
+    assert acknowledge(core, identity, A) == Effects()
+    effects = acknowledge(core, identity, B)
+    assert (effects.records, effects.lazy) == ((), (Finished(identity),))
+    assert effects.news[0].final
     assert not core.transactions
     assert core.status(identity).kind is StateKind.COMMITTED
-    assert acknowledge(core, identity, B) == Step()
+    assert acknowledge(core, identity, B) == Effects()
 
 
 def test_commit_is_resent_with_backoff_to_unacknowledged_participants():
@@ -143,11 +143,11 @@ def test_commit_is_resent_with_backoff_to_unacknowledged_participants():
     times, now = [], 1.0
     for _ in range(4):
         now = core.due()
-        step = core.tick(now)
+        effects = core.tick(now)
         times.append(now)
-        assert (step.now, step.after) == ((), (Outgoing(Commit(identity), (B,)),))
+        assert (effects.now, effects.after) == ((), (Outgoing(Commit(identity), (B,)),))
     assert times == [2.0, 4.0, 8.0, 12.0]
-    assert core.tick(now) == Step()
+    assert core.tick(now) == Effects()
 
 
 def test_vote_timeout_aborts_and_names_the_missing_participant():
@@ -155,15 +155,15 @@ def test_vote_timeout_aborts_and_names_the_missing_participant():
     vote(core, identity, A)
     for now in (1.0, 3.0, 7.0):
         assert isinstance(core.tick(now).now[0].message, Prepare)
-    step = core.tick(10.0)
-    assert step.now == (Outgoing(Abort(identity, "no vote from Account/b within 10 s"), (A, B)),)
-    assert step.news[0].state.kind is StateKind.TIMED_OUT
+    effects = core.tick(10.0)
+    assert effects.now == (Outgoing(Abort(identity, "no vote from Account/b within 10 s"), (A, B)),)
+    assert effects.news[0].state.kind is StateKind.TIMED_OUT
     assert core.status(identity).kind is StateKind.TIMED_OUT
 
 
 def test_per_transaction_timeout_overrides_the_default():
-    core, _, step = begun(A, timeout=0.5)
-    assert step.now[0].message.timeout == 0.5
+    core, _, effects = begun(A, timeout=0.5)
+    assert effects.now[0].message.timeout == 0.5
     assert core.due() == 0.5
     assert isinstance(core.tick(0.5).now[0].message, Abort)
 
@@ -173,15 +173,15 @@ def test_commit_decision_is_not_undone_by_timeout_abort_or_late_no_vote():
     assert isinstance(core.tick(1_000.0).after[0].message, Commit)
     with pytest.raises(TransactionRefused, match="is committing: too late"):
         core.abort(identity, "", 3.0)
-    assert vote(core, identity, A, TransactionVote.no("no")) == Step()
-    assert core.undelivered(identity, A, "down", 3.0) == Step()
+    assert vote(core, identity, A, TransactionVote.no("no")) == Effects()
+    assert core.undelivered(identity, A, "down", 3.0) == Effects()
     assert core.get(identity).phase is Phase.COMMITTING
 
 
 def test_transaction_that_is_never_committed_hits_the_idle_timeout():
     core, identity, _ = begun(A, commit=False)
-    step = core.tick(core.due())
-    assert (step.now, step.news[0].final) == ((), True)
+    effects = core.tick(core.due())
+    assert (effects.now, effects.news[0].final) == ((), True)
     with pytest.raises(TransactionRefused, match="TIMED_OUT: it was not committed within 60 s"):
         core.commit(identity, 61.0)
 
@@ -192,14 +192,14 @@ def test_explicit_abort_notifies_participants_only_after_prepare_was_sent():
     core, identity, _ = begun(A, B)
     [outgoing] = core.abort(identity, "changed my mind", 1.0).now
     assert outgoing == Outgoing(Abort(identity, "changed my mind"), (A, B))
-    assert core.abort(identity, "again", 1.0) == Step()
+    assert core.abort(identity, "again", 1.0) == Effects()
 
 
 def test_undeliverable_prepare_sends_abort_to_all_participants():
     """The unreachable participant may still have received the Prepare."""
     core, identity, _ = begun(A, B)
     vote(core, identity, A)
-    assert core.undelivered(identity, A, "late news", 1.0) == Step()
+    assert core.undelivered(identity, A, "late news", 1.0) == Effects()
     [outgoing] = core.undelivered(identity, B, "UNAVAILABLE", 1.0).now
     assert outgoing == Outgoing(Abort(identity, "failed to reach Account/b: UNAVAILABLE"), (A, B))
 
@@ -211,21 +211,21 @@ def test_unknown_transaction_is_presumed_aborted():
     [outgoing] = vote(core, identity, A, sender=THERE).after
     assert (outgoing.targets, outgoing.node) == ((A,), THERE)
     assert isinstance(outgoing.message, Abort)
-    assert vote(core, identity, A, TransactionVote.no("no")) == Step()
-    assert acknowledge(core, identity, A) == Step()
+    assert vote(core, identity, A, TransactionVote.no("no")) == Effects()
+    assert acknowledge(core, identity, A) == Effects()
 
 
 def test_late_yes_vote_on_a_finished_commit_is_ignored():
     core, identity, _ = decided(A)
     acknowledge(core, identity, A)
-    assert vote(core, identity, A) == Step()
+    assert vote(core, identity, A) == Effects()
 
 
 def test_restarted_coordinator_resends_logged_commit_decisions():
-    _, identity, step = decided(A, AddressableReference("Account", Int64Key(7)))
+    _, identity, effects = decided(A, AddressableReference("Account", Int64Key(7)))
     again = CoordinatorCore(HERE, CONFIG)
-    recovered = again.recover(StoredDecisions(1, 1, step.records), 100.0)
-    assert recovered.now == (Outgoing(Commit(identity), step.records[0].participants),)
+    recovered = again.recover(StoredDecisions(1, 1, effects.records), 100.0)
+    assert recovered.now == (Outgoing(Commit(identity), effects.records[0].participants),)
     assert again.status(identity).kind is StateKind.COMMITTING
     acknowledge(again, identity, A)
     assert acknowledge(again, identity, AddressableReference("Account", StringKey("7"))).lazy == (Finished(identity),)
@@ -234,7 +234,7 @@ def test_restarted_coordinator_resends_logged_commit_decisions():
 def test_coordinator_restart_aborts_an_undecided_transaction():
     _, identity, _ = begun(A)
     again = CoordinatorCore(HERE, CONFIG)
-    assert again.recover(StoredDecisions(1), 100.0) == Step()
+    assert again.recover(StoredDecisions(1), 100.0) == Effects()
     assert again.status(identity).kind is StateKind.ABORTED
 
 
@@ -244,7 +244,7 @@ def test_2pc_coordinator_with_a_replaced_log_reports_old_transactions_as_unknown
     core.recover(StoredDecisions(2), 0.0)
     old = TransactionId.generate(HERE, log_id=1)
     assert core.status(old).kind is StateKind.UNKNOWN
-    assert vote(core, old, A) == Step()
+    assert vote(core, old, A) == Effects()
     for identity in (TransactionId.generate(HERE, log_id=2), TransactionId.generate(HERE)):
         assert core.status(identity).kind is StateKind.ABORTED
         assert isinstance(vote(core, identity, A).after[0].message, Abort)
@@ -264,11 +264,11 @@ def test_negative_commit_acknowledgement_is_logged_as_a_failed_transaction():
     core, identity, _ = decided(A, B)
     acknowledge(core, identity, A, success=False, error="never heard of it")
     assert core.status(identity).kind is StateKind.COMMITTING
-    step = acknowledge(core, identity, B)
-    assert step.lazy == (Failed(identity, "Account/a: never heard of it"),)
+    effects = acknowledge(core, identity, B)
+    assert effects.lazy == (Failed(identity, "Account/a: never heard of it"),)
     assert core.status(identity).kind is StateKind.FAILED
     again = CoordinatorCore(HERE, CONFIG)
-    assert again.recover(StoredDecisions(1, 1, step.lazy), 0.0) == Step()
+    assert again.recover(StoredDecisions(1, 1, effects.lazy), 0.0) == Effects()
     assert again.status(identity).kind is StateKind.FAILED
 
 
@@ -334,23 +334,23 @@ def test_timers_of_finished_transactions_do_not_accumulate():
     assert core.tick(1.5).now[0].message.transaction_id == waiting
 
 
-def prepared(step):
+def prepared(effects):
     """Return whom a step asks to prepare."""
-    return [outgoing.message.transaction_id for outgoing in step.now if isinstance(outgoing.message, Prepare)]
+    return [outgoing.message.transaction_id for outgoing in effects.now if isinstance(outgoing.message, Prepare)]
 
 
 def test_transactions_that_share_an_actor_are_prepared_in_commit_order():
     core, first, _ = begun(A, B)
-    _, second, step = begun(B, C, core=core)
-    assert step == Step()
-    _, third, step = begun(C, core=core)
-    assert step == Step()
-    _, other, step = begun(AddressableReference("Account", StringKey("d")), core=core)
-    assert prepared(step) == [other]
+    _, second, effects = begun(B, C, core=core)
+    assert effects == Effects()
+    _, third, effects = begun(C, core=core)
+    assert effects == Effects()
+    _, other, effects = begun(AddressableReference("Account", StringKey("d")), core=core)
+    assert prepared(effects) == [other]
     assert core.status(second).kind is StateKind.PREPARING
     with pytest.raises(TransactionRefused, match="was not asked"):
         vote(core, second, B)
-    assert vote(core, first, A) == Step()
+    assert vote(core, first, A) == Effects()
     commit, prepare = vote(core, first, B).after
     assert (commit.message, prepare.message.transaction_id) == (Commit(first), second)
     assert prepared(core.abort(second, "enough", 3.0)) == [third]

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net._cluster.transactions.core.step import News, Outgoing, Step
+from orbit_net._cluster.transactions.core.effects import Effects, News, Outgoing
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import ConfigurationError, StorageError
@@ -49,7 +49,7 @@ class Core:
 
     def tick(self, now):
         self.time = None
-        return Step(now=(Outgoing("tick"),))
+        return Effects(now=(Outgoing("tick"),))
 
 
 class Driven:
@@ -80,23 +80,23 @@ async def driven(broken=None):
         await thing.driver.close()
 
 
-STEP = Step(
+EFFECTS = Effects(
     now=(Outgoing("now"),), records=("record",), after=(Outgoing("after"),), news=(News("id", "news", final=True),)
 )
 
 
 async def test_2pc_runtime_writes_log_records_before_dependent_messages_and_events():
     async with driven() as thing:
-        thing.driver.do(STEP)
+        thing.driver.do(EFFECTS)
         assert thing.order == ["now", "record", "after", "news"]
 
 
 async def test_2pc_runtime_sends_nothing_after_its_log_fails():
     async with driven("write") as thing:
-        thing.driver.do(STEP)
+        thing.driver.do(EFFECTS)
         failure = thing.driver.failure
         assert thing.order == ["now", failure]
-        thing.driver.do(STEP)
+        thing.driver.do(EFFECTS)
         assert thing.order == ["now", failure]
         assert (thing.driver.serving, thing.driver.state) == (False, "failed")
         with pytest.raises(StorageError, match="the disk is full"):
@@ -114,7 +114,7 @@ async def test_log_failure_cancels_in_flight_requests():
 
         it.driver.ask(["key"], ask, answered.append)
         await until(lambda: asked)
-        it.driver.do(Step(records=("record",)))
+        it.driver.do(Effects(records=("record",)))
         await until(lambda: not it.driver.in_flight("key"))
         assert answered == []
 
@@ -130,16 +130,16 @@ async def test_2pc_runtime_fires_a_due_state_machine_timer_when_woken():
 async def test_2pc_runtime_sends_a_reply_only_after_its_log_records_are_durable():
     async with driven() as thing:
         replies = []
-        thing.driver.reply(Step(now=(Outgoing("no"),), lazy=("late",)), replies.append)
+        thing.driver.reply(Effects(now=(Outgoing("no"),), lazy=("late",)), replies.append)
         assert replies == ["no"]
-        step = Step(records=("vote",), after=(Outgoing("yes"), Outgoing("more")))
-        thing.driver.reply(step, lambda reply: thing.order.append(f"said: {reply}"))
+        effects = Effects(records=("vote",), after=(Outgoing("yes"), Outgoing("more")))
+        thing.driver.reply(effects, lambda reply: thing.order.append(f"said: {reply}"))
         assert thing.order == ["late", "vote", "said: yes", "more"]
 
 
 async def test_2pc_reply_is_not_sent_if_its_log_write_fails():
     async with driven("write") as thing:
-        thing.driver.reply(Step(records=("vote",), after=(Outgoing("yes"),)), thing.order.append)
+        thing.driver.reply(Effects(records=("vote",), after=(Outgoing("yes"),)), thing.order.append)
         assert thing.order == [thing.driver.failure]
 
 
@@ -171,7 +171,7 @@ async def test_closed_2pc_runtime_ignores_work_and_cannot_be_reopened():
         pass
     assert thing.log.closed
     assert thing.driver.state == "closed"
-    thing.driver.do(STEP)
+    thing.driver.do(EFFECTS)
     thing.driver.ask(("key",), anyio.sleep_forever, thing.order.append)
     assert not thing.driver.in_flight("key")
     assert thing.order == []

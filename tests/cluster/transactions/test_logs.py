@@ -9,8 +9,8 @@ import anyio
 import pytest
 
 from orbit_net._cluster.transactions import disk
+from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
-from orbit_net._cluster.transactions.core.step import Step
 from orbit_net._cluster.transactions.journal import Journal
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net.errors import StorageCorrupted, StorageError
@@ -259,8 +259,8 @@ class Slow:
         return "<Slow>"
 
 
-def step(*records, lazy=()):
-    return Step(records=records, lazy=tuple(lazy))
+def effects(*records, lazy=()):
+    return Effects(records=records, lazy=tuple(lazy))
 
 
 @pytest.mark.anyio
@@ -269,13 +269,13 @@ async def test_journal_batches_records_that_arrive_during_a_write():
     writer = Journal(log, failed.append)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(writer.run)
-        writer.submit(step(), partial(followed.append, "at once"))
+        writer.submit(effects(), partial(followed.append, "at once"))
         assert followed == ["at once"]
-        writer.submit(step(1), partial(followed.append, "one"))
+        writer.submit(effects(1), partial(followed.append, "one"))
         await until(lambda: log.waiting == 1)
-        writer.submit(step(2, lazy=["lazy"]), partial(followed.append, "two"))
-        writer.submit(step(), partial(followed.append, "nothing"))
-        writer.submit(step(3), partial(followed.append, "three"))
+        writer.submit(effects(2, lazy=["lazy"]), partial(followed.append, "two"))
+        writer.submit(effects(), partial(followed.append, "nothing"))
+        writer.submit(effects(3), partial(followed.append, "three"))
         assert followed == ["at once"]
         assert " 3 waiting, 0 lazy" in repr(writer)
         log.gate.release(2)
@@ -293,18 +293,18 @@ async def test_unforced_2pc_log_records_are_flushed_by_the_next_write_a_threshol
     writer = Journal(log, None)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(writer.run)
-        writer.submit(step(lazy=[1, 2]), lambda: None)
-        await writer.written(step(3))
+        writer.submit(effects(lazy=[1, 2]), lambda: None)
+        await writer.written(effects(3))
         assert log.batches == [[1, 2, 3]]
-        writer.submit(step(lazy=range(257)), lambda: None)
+        writer.submit(effects(lazy=range(257)), lambda: None)
         await until(lambda: len(log.batches) == 2)
-        writer.submit(step(lazy=["last"]), lambda: None)
+        writer.submit(effects(lazy=["last"]), lambda: None)
         tasks.cancel_scope.cancel()
     await writer.close()
     assert log.batches[1:] == [list(range(257)), ["last"]]
     assert log.closed
     with pytest.raises(StorageError, match="is closed"):
-        await writer.written(step(4))
+        await writer.written(effects(4))
 
 
 @pytest.mark.anyio
@@ -317,7 +317,7 @@ async def test_journal_write_failure_fails_all_waiting_and_later_writes(failure)
 
     async def wait(number):
         try:
-            await writer.written(step(number))
+            await writer.written(effects(number))
         except StorageError as error:
             errors.append(str(error))
 
@@ -326,7 +326,7 @@ async def test_journal_write_failure_fails_all_waiting_and_later_writes(failure)
         for number in range(2):
             tasks.start_soon(wait, number)
         await until(lambda: log.waiting == 1)
-        writer.submit(step(9), partial(followed.append, 9))
+        writer.submit(effects(9), partial(followed.append, 9))
         log.gate.release(9)
         await until(lambda: len(errors) == 2)
     assert str(failure) in errors[0]
@@ -343,7 +343,7 @@ async def test_blocking_log_write_does_not_block_the_event_loop():
     writer = Journal(log, None)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(writer.run)
-        tasks.start_soon(writer.written, step(1))
+        tasks.start_soon(writer.written, effects(1))
         await until(lambda: log.waiting == 1)
         log.gate.release()
         await until(lambda: log.batches)
@@ -366,15 +366,15 @@ async def test_checkpoint_does_not_block_writes_and_its_failure_stops_the_journa
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(writer.run)
         tasks.start_soon(writer.shorten)
-        await writer.written(step(1))
+        await writer.written(effects(1))
         log.checkpoint_due = True
-        await writer.written(step(2))
+        await writer.written(effects(2))
         await until(began.is_set)
-        await writer.written(step(3))
+        await writer.written(effects(3))
         assert failed == []
         gate.release()
         await until(lambda: failed)
         with pytest.raises(StorageError, match="no room"):
-            await writer.written(step(4))
+            await writer.written(effects(4))
         tasks.cancel_scope.cancel()
     assert (log.batches, len(failed)) == ([[1], [2], [3]], 1)

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
+from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.read import reading
 from orbit_net._cluster.transactions.core.records import Applied, Pruned, Undone, Voted
-from orbit_net._cluster.transactions.core.step import Outgoing, Step
 from orbit_net.errors import StorageError, TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key, NodeId, StringKey
 from orbit_net.transactions import (
@@ -64,20 +64,20 @@ def prepare(core, identity, amount=10, actor=A, kind="add", now=0.0):
     return core.prepare(actor, identity, [TransactionOperation("1", actor, kind, amount)], now)
 
 
-def said(step):
+def said(effects):
     """Return the one message of a step, which goes to the coordinator."""
-    [outgoing] = step.now + step.after
+    [outgoing] = effects.now + effects.after
     assert outgoing.node == COORDINATOR
     return outgoing.message
 
 
 def test_yes_vote_is_logged_before_it_is_sent():
     core, identity = made(), id_at()
-    step = prepare(core, identity)
-    assert step.records == (Voted(A, identity, '{"balance":110}'),)
-    assert step.now == ()
-    assert said(step) == Vote(identity, A, said(step).vote)
-    assert said(step).vote.kind is VoteKind.YES
+    effects = prepare(core, identity)
+    assert effects.records == (Voted(A, identity, '{"balance":110}'),)
+    assert effects.now == ()
+    assert said(effects) == Vote(identity, A, said(effects).vote)
+    assert said(effects).vote.kind is VoteKind.YES
     assert core.state(A) == {"balance": 100}
     assert core.status(A, identity).kind is StateKind.PREPARED
 
@@ -85,9 +85,9 @@ def test_yes_vote_is_logged_before_it_is_sent():
 def test_duplicate_commit_is_acknowledged_but_applied_only_once():
     core, identity = made(), id_at()
     prepare(core, identity)
-    step = core.commit(A, identity, 1.0)
-    assert (step.records, step.now) == ((Applied(A, identity),), ())
-    assert said(step) == Acknowledge(identity, A)
+    effects = core.commit(A, identity, 1.0)
+    assert (effects.records, effects.now) == ((Applied(A, identity),), ())
+    assert said(effects) == Acknowledge(identity, A)
     assert core.state(A) == {"balance": 110}
     again = core.commit(A, identity, 2.0)
     assert (again.records, said(again)) == ((), Acknowledge(identity, A))
@@ -99,9 +99,9 @@ def test_abort_discards_the_prepared_state_and_releases_the_lock():
     """The record is lazy: losing it costs only a status query."""
     core, identity = made(), id_at()
     prepare(core, identity)
-    step = core.abort(A, identity, "so", 1.0)
-    assert (step.records, step.lazy) == ((), (Undone(A, identity),))
-    assert said(step) == Acknowledge(identity, A)
+    effects = core.abort(A, identity, "so", 1.0)
+    assert (effects.records, effects.lazy) == ((), (Undone(A, identity),))
+    assert said(effects) == Acknowledge(identity, A)
     assert core.state(A) == {"balance": 100}
     assert core.status(A, identity) == TransactionState(StateKind.ABORTED)
     assert said(prepare(core, id_at())).vote.kind is VoteKind.YES
@@ -125,11 +125,11 @@ def test_2pc_participant_votes_no_and_logs_nothing_if_an_operation_cannot_be_app
     ]
     for reason, operations, actor in cases:
         identity = id_at()
-        step = core.prepare(actor, identity, operations, 0.0)
-        assert step.records == ()
-        assert said(step).vote.kind is VoteKind.NO
-        assert said(step).vote.reason == reason
-        assert said(core.prepare(actor, identity, operations, 0.0)).vote == said(step).vote
+        effects = core.prepare(actor, identity, operations, 0.0)
+        assert effects.records == ()
+        assert said(effects).vote.kind is VoteKind.NO
+        assert said(effects).vote.reason == reason
+        assert said(core.prepare(actor, identity, operations, 0.0)).vote == said(effects).vote
     assert core.in_doubt == 0
     assert core.state(A) == {"balance": 100}
 
@@ -146,7 +146,7 @@ def test_younger_transaction_waiting_for_a_lock_gets_an_early_retryable_no():
     """The two may be deadlocked."""
     core, identity, younger, older = made(), id_at(tried=1), id_at(), id_at(tried=2)
     prepare(core, identity)
-    assert prepare(core, younger, now=0.5) == prepare(core, older, now=0.6) == Step()
+    assert prepare(core, younger, now=0.5) == prepare(core, older, now=0.6) == Effects()
     assert said(prepare(core, id_at(), actor=B)).vote.kind is VoteKind.YES
     due = core.due()
     assert 0.5 < due < 0.5 + CONFIG.lock_timeout
@@ -160,7 +160,7 @@ def test_younger_transaction_waiting_for_a_lock_gets_an_early_retryable_no():
 def test_queued_reader_proceeds_when_the_writer_ahead_of_it_times_out():
     core, holder, writer, reader = made(), id_at(tried=1), id_at(), id_at(tried=2)
     read(core, holder)
-    assert prepare(core, writer) == read(core, reader) == Step()
+    assert prepare(core, writer) == read(core, reader) == Effects()
     no, yes = (outgoing.message for outgoing in core.tick(core.due()).after)
     assert (no.transaction_id, no.vote.kind) == (writer, VoteKind.NO)
     assert (yes.transaction_id, yes.vote.kind) == (reader, VoteKind.YES)
@@ -170,12 +170,12 @@ def test_queued_reader_proceeds_when_the_writer_ahead_of_it_times_out():
 def test_released_2pc_lock_goes_to_the_most_retried_waiter_which_sees_the_new_state(commits):
     core, first, second, third = made(), id_at(), id_at(tried=1), id_at()
     prepare(core, first, -60)
-    assert prepare(core, third, -60) == prepare(core, second, -1) == prepare(core, second, -1) == Step()
-    step = core.commit(A, first, 1.0) if commits else core.abort(A, first, "", 1.0)
-    acknowledgement, vote = (outgoing.message for outgoing in step.now + step.after)
+    assert prepare(core, third, -60) == prepare(core, second, -1) == prepare(core, second, -1) == Effects()
+    effects = core.commit(A, first, 1.0) if commits else core.abort(A, first, "", 1.0)
+    acknowledgement, vote = (outgoing.message for outgoing in effects.now + effects.after)
     assert (acknowledgement.transaction_id, vote.transaction_id, vote.vote) == (first, second, TransactionVote.yes())
     ended = Applied(A, first) if commits else Undone(A, first)
-    assert step.records == (ended, Voted(A, second, '{"balance":39}' if commits else '{"balance":99}'))
+    assert effects.records == (ended, Voted(A, second, '{"balance":39}' if commits else '{"balance":99}'))
     vote = core.commit(A, second, 1.0).after[1].message
     assert (vote.transaction_id, vote.vote.kind) == (third, VoteKind.NO if commits else VoteKind.YES)
 
@@ -187,10 +187,10 @@ def read(core, identity, text=None, *more):
 def test_readers_share_a_lock_and_a_writer_waits_for_all_of_them():
     core, one, two, writer = made(), id_at(), id_at(), id_at(tried=1)
     for identity in (one, two, two):
-        step = read(core, identity)
-        assert said(step).vote == TransactionVote.yes('{"balance":100}')
-    assert step.records == ()
-    assert prepare(core, writer) == Step()
+        effects = read(core, identity)
+        assert said(effects).vote == TransactionVote.yes('{"balance":100}')
+    assert effects.records == ()
+    assert prepare(core, writer) == Effects()
     assert [type(outgoing.message) for outgoing in core.commit(A, one, 1.0).after] == [Acknowledge]
     assert [type(outgoing.message) for outgoing in core.commit(A, two, 1.0).after] == [Acknowledge, Vote]
     assert core.state(A) == {"balance": 100}
@@ -215,7 +215,7 @@ def test_in_doubt_reader_keeps_its_shared_lock_after_a_restart():
     again = made()
     again.recover(Stored(votes=(vote,)), 0.0)
     assert said(read(again, id_at())).vote.kind is VoteKind.YES
-    assert prepare(again, id_at(tried=1)) == Step()
+    assert prepare(again, id_at(tried=1)) == Effects()
 
 
 def test_lock_wait_ends_on_timeout_abort_or_a_full_queue():
@@ -224,15 +224,15 @@ def test_lock_wait_ends_on_timeout_abort_or_a_full_queue():
     prepare(core, first)
     prepare(core, second, now=0.1)
     assert said(prepare(core, id_at(tried=1))).vote.retryable
-    assert core.tick(0.59) == Step()
+    assert core.tick(0.59) == Effects()
     assert core.due() == 0.6
     late = said(core.tick(0.6))
     assert (late.transaction_id, late.vote.retryable) == (second, True)
     assert f"locked by {first}" in late.vote.reason
     third = id_at(tried=3)
     prepare(core, third)
-    step = core.abort(A, third, "enough", 0.7)
-    assert [type(outgoing.message) for outgoing in step.now + step.after] == [Acknowledge, Vote]
+    effects = core.abort(A, third, "enough", 0.7)
+    assert [type(outgoing.message) for outgoing in effects.now + effects.after] == [Acknowledge, Vote]
     assert said(core.commit(A, first, 1.0)).success
 
 
@@ -258,14 +258,14 @@ def test_participant_rejects_a_decision_that_contradicts_its_state():
     core.abort(A, aborted, "x", 0.0)
     prepare(core, committed)
     core.commit(A, committed, 0.0)
-    for step, reason in (
+    for effects, reason in (
         (core.commit(A, never, 0.0), "cannot commit .*: its local state is unknown"),
         (core.commit(A, aborted, 0.0), "cannot commit .*: its local state is aborted"),
         (core.abort(A, committed, "", 0.0), "cannot abort .*: its local state is committed"),
     ):
-        assert step.records == step.lazy == ()
-        assert not said(step).success
-        assert re.search(reason, said(step).error)
+        assert effects.records == effects.lazy == ()
+        assert not said(effects).success
+        assert re.search(reason, said(effects).error)
     assert core.state(A) == {"balance": 110}
 
 
@@ -276,10 +276,10 @@ def test_in_doubt_participant_queries_the_coordinator_with_backoff():
     times = []
     for _ in range(4):
         times.append(core.due())
-        assert core.tick(core.due()) == Step(now=(Outgoing(QueryStatus(identity), node=COORDINATOR),))
+        assert core.tick(core.due()) == Effects(now=(Outgoing(QueryStatus(identity), node=COORDINATOR),))
     assert times == [1.0, 2.0, 4.0, 8.0]
     for kind in (StateKind.PREPARING, StateKind.PREPARED, StateKind.FAILED):
-        assert core.on_status(identity, TransactionState(kind), 9.0) == Step()
+        assert core.on_status(identity, TransactionState(kind), 9.0) == Effects()
     assert core.in_doubt == 1
 
 
@@ -288,30 +288,30 @@ def test_2pc_participant_commits_all_its_actors_when_a_status_query_returns_comm
     core, identity = made(), id_at()
     prepare(core, identity)
     prepare(core, identity, actor=B)
-    step = core.on_status(identity, TransactionState(kind), 1.0)
-    assert step.records == (Applied(A, identity), Applied(B, identity))
-    assert [outgoing.message.participant for outgoing in step.after] == [A, B]
+    effects = core.on_status(identity, TransactionState(kind), 1.0)
+    assert effects.records == (Applied(A, identity), Applied(B, identity))
+    assert [outgoing.message.participant for outgoing in effects.after] == [A, B]
     assert core.due() is None
-    assert core.on_status(identity, TransactionState(kind), 1.0) == Step()
+    assert core.on_status(identity, TransactionState(kind), 1.0) == Effects()
 
 
 @pytest.mark.parametrize("kind", [StateKind.ABORTING, StateKind.ABORTED, StateKind.TIMED_OUT])
 def test_aborted_status_response_discards_the_prepared_vote(kind):
     core, identity = made(), id_at()
     prepare(core, identity)
-    step = core.on_status(identity, TransactionState(kind, "why"), 1.0)
-    assert step.lazy == (Undone(A, identity),)
+    effects = core.on_status(identity, TransactionState(kind, "why"), 1.0)
+    assert effects.lazy == (Undone(A, identity),)
     assert said(prepare(core, identity)).vote.reason == "why"
     assert core.in_doubt == 0
 
 
 def test_restarted_participant_restores_its_locks_and_queries_immediately():
     core, identity = made(), id_at()
-    step = prepare(core, identity)
+    effects = prepare(core, identity)
     again = made()
-    recovered = again.recover(Stored({A: '{"balance":100}'}, step.records), 50.0)
-    assert recovered == Step(now=(Outgoing(QueryStatus(identity), node=COORDINATOR),))
-    assert prepare(again, id_at(tried=1)) == Step()
+    recovered = again.recover(Stored({A: '{"balance":100}'}, effects.records), 50.0)
+    assert recovered == Effects(now=(Outgoing(QueryStatus(identity), node=COORDINATOR),))
+    assert prepare(again, id_at(tried=1)) == Effects()
     again.on_status(identity, TransactionState(StateKind.COMMITTED), 51.0)
     assert again.state(A) == {"balance": 110}
 
@@ -348,7 +348,7 @@ def test_2pc_prepare_older_than_the_pruned_history_gets_a_no_vote():
 def test_in_doubt_transaction_is_flagged_once_status_queries_reach_maximum_backoff():
     core, identity = made(), id_at()
     prepare(core, identity)
-    assert core.on_status(identity, TransactionState(StateKind.UNKNOWN), 1.0) == Step()
+    assert core.on_status(identity, TransactionState(StateKind.UNKNOWN), 1.0) == Effects()
     assert not core.is_left_alone(identity)
     while core.tick(core.due()).now and core._timers[0][2].delay < core.config.ask_max:
         pass

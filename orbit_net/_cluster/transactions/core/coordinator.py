@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords
 from orbit_net._base.public import set_module
+from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.messages import Abort, StateKind, TransactionState, VoteKind
 from orbit_net._cluster.transactions.core.records import Decided, DecisionRecord, Failed, Finished, stored_decisions
-from orbit_net._cluster.transactions.core.step import Outgoing, Step
 from orbit_net._cluster.transactions.core.transaction import Event, Phase, Transaction
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionRefused
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from orbit_net._cluster.feature_settings import TransactionConfig
+    from orbit_net._cluster.transactions.core.effects import News
     from orbit_net._cluster.transactions.core.messages import Acknowledge, TransactionOperation, Vote
     from orbit_net._cluster.transactions.core.records import StoredDecisions
-    from orbit_net._cluster.transactions.core.step import News
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId
 
@@ -80,7 +80,7 @@ class ActorQueues:
         return f"<ActorQueues of {len(self._queues)}, {len(self._behind)} waiting>"
 
 
-CoordinatorStep: TypeAlias = Step[DecisionRecord]
+CoordinatorEffects: TypeAlias = Effects[DecisionRecord]
 
 _SUPERSEDED: Final = 256
 """Stale timers that may accumulate, in addition to one per transaction, before the heap is rebuilt."""
@@ -95,7 +95,7 @@ _RETAINED: Final = 1_000
 class CoordinatorCore:
     """The two-phase commit coordinator of one node, as a state machine without I/O or a clock.
 
-    Methods take ``now``, a monotonic time in seconds, and return a :class:`Step`: the log records that the caller must
+    Methods take ``now``, a monotonic time in seconds, and return :class:`Effects`: the log records that the caller must
     persist and the messages that it must send. ``transactions`` holds the unfinished transactions.
     """
 
@@ -151,7 +151,7 @@ class CoordinatorCore:
             raise TransactionRefused(f"{transaction_id} has reached max_operations ({self.config.max_operations})")
         transaction.add(operation)
 
-    def commit(self, transaction_id: TransactionId, now: float) -> CoordinatorStep:
+    def commit(self, transaction_id: TransactionId, now: float) -> CoordinatorEffects:
         """Start a transaction's prepare phase, as soon as earlier transactions on the same actors are decided.
 
         Raises :class:`TransactionRefused` if there are no operations or the commit was already requested.
@@ -161,10 +161,10 @@ class CoordinatorCore:
             raise TransactionRefused(f"the transaction {transaction_id} has no operations")
         transaction.enter(Event.ASKED, now)
         if self._queues.enter(transaction_id, transaction.participants):
-            return Step(now=(self._ask(transaction, now),))
+            return Effects(now=(self._ask(transaction, now),))
         transaction.deadline = transaction.resend = now + self.config.lock_timeout
         self._set_timer(transaction)
-        return Step()
+        return Effects()
 
     def _ask(self, transaction: Transaction, now: float) -> Outgoing:
         """Send Prepare for a transaction that is first in all of its queues."""
@@ -180,17 +180,17 @@ class CoordinatorCore:
         turns = self._queues.leave(transaction.id, transaction.participants)
         return tuple(self._ask(self.transactions[turn], now) for turn in turns)
 
-    def abort(self, transaction_id: TransactionId, reason: str, now: float) -> CoordinatorStep:
+    def abort(self, transaction_id: TransactionId, reason: str, now: float) -> CoordinatorEffects:
         """Abort a transaction. Raises :class:`TransactionRefused` if the decision is to commit."""
         transaction = self._known(transaction_id)
         # Already aborting, possibly for another reason.
         if transaction.phase is Phase.ABORTING:
-            return Step()
+            return Effects()
         return self._abort(transaction, Event.DROPPED, reason, now)
 
     # --- participants' messages ------------------------------------------------------------------
 
-    def vote(self, vote: Vote, now: float, *, sender: NodeId | None = None) -> CoordinatorStep:
+    def vote(self, vote: Vote, now: float, *, sender: NodeId | None = None) -> CoordinatorEffects:
         """Process a participant's two-phase commit vote, received from the node ``sender``.
 
         Raises :class:`TransactionRefused` if the voter is not a participant or was not sent a Prepare.
@@ -201,47 +201,47 @@ class CoordinatorCore:
             ended = self.ended.get(vote.transaction_id)
             # A no voter has aborted by itself. A delayed duplicate of a counted yes must not be answered with Abort.
             if not yes or (ended is not None and ended.phase is Phase.COMMITTED) or self._is_lost(vote.transaction_id):
-                return Step()
+                return Effects()
             # The coordinator crashed before its decision, and the voter is still locked. Without a commit record no
             # participant can have committed, so the answer is abort (presumed abort).
             reason = "its coordinator does not know the transaction: presumed aborted"
-            return Step(after=(Outgoing(Abort(vote.transaction_id, reason), (vote.participant,), sender),))
+            return Effects(after=(Outgoing(Abort(vote.transaction_id, reason), (vote.participant,), sender),))
         name = self._participant(transaction, vote.participant)
         if transaction.phase in (Phase.ACTIVE, Phase.QUEUED):
             raise TransactionRefused(f"unexpected vote: {name} was not asked to prepare {vote.transaction_id}")
         if transaction.phase is Phase.ABORTING and yes:
             # The Abort overtook the Prepare or was lost, so this participant is locked whatever it acknowledged.
             transaction.waiting[name] = transaction.participants[name]
-            return Step(now=(Outgoing(transaction.message(), (transaction.participants[name],)),))
+            return Effects(now=(Outgoing(transaction.message(), (transaction.participants[name],)),))
         if transaction.phase is not Phase.PREPARING:
-            return Step()
+            return Effects()
         if vote.vote.kind is VoteKind.UNCERTAIN:
             if name not in transaction.uncertain:
                 transaction.uncertain += (name,)
-            return Step()
+            return Effects()
         if not yes:
             transaction.vetoes.add(name)
             transaction.retryable = vote.vote.retryable
             return self._abort(transaction, Event.VETOED, f"{name} voted {vote.vote}", now)
         transaction.agree(name, vote.vote.state, sender)
-        return Step() if transaction.waiting else self._decide(transaction, now)
+        return Effects() if transaction.waiting else self._decide(transaction, now)
 
-    def acknowledge(self, acknowledge: Acknowledge, now: float) -> CoordinatorStep:
+    def acknowledge(self, acknowledge: Acknowledge, now: float) -> CoordinatorEffects:
         """Process a participant's acknowledgement of a commit or abort decision.
 
         Raises :class:`TransactionRefused` if it does not come from a participant of the transaction.
         """
         transaction = self._find(acknowledge.transaction_id)
         if transaction is None:
-            return Step()
+            return Effects()
         name = self._participant(transaction, acknowledge.participant)
         # A duplicate, or a response to a message from before the decision.
         if transaction.phase not in (Phase.COMMITTING, Phase.ABORTING) or name not in transaction.waiting:
-            return Step()
+            return Effects()
         del transaction.waiting[name]
         if not acknowledge.success:
             transaction.refusals[name] = acknowledge.error or "no reason given"
-        return Step() if transaction.waiting else self._finish(transaction, now)
+        return Effects() if transaction.waiting else self._finish(transaction, now)
 
     def undelivered(
         self,
@@ -251,17 +251,17 @@ class CoordinatorCore:
         now: float,
         *,
         retryable: bool = False,
-    ) -> CoordinatorStep:
+    ) -> CoordinatorEffects:
         """Report that a message did not reach a participant despite retries. An undecided transaction aborts.
 
         The abort is ``retryable`` if the participant may be reachable later, as after a restart.
         """
         transaction = self._find(transaction_id)
         if transaction is None or transaction.phase is not Phase.PREPARING:
-            return Step()
+            return Effects()
         # Its vote arrived separately, so only the response to this message was lost.
         if as_text(participant) not in transaction.waiting:
-            return Step()
+            return Effects()
         transaction.retryable = retryable
         return self._abort(transaction, Event.VETOED, f"failed to reach {participant}: {reason}", now)
 
@@ -269,7 +269,7 @@ class CoordinatorCore:
         """Return the state of a transaction, for a participant's status query.
 
         A transaction that the coordinator does not know is ABORTED (presumed abort), or UNKNOWN if it was started with
-        a different decision log. Send the result only after the log records of all earlier steps are durable. Raises
+        a different decision log. Send the result only after the log records of all earlier effects are durable. Raises
         :class:`TransactionRefused` if another node coordinates the transaction.
         """
         self._own(transaction_id)
@@ -305,7 +305,7 @@ class CoordinatorCore:
             self._timers = [timer for timer in self._timers if self._counts(timer)]
             heapq.heapify(self._timers)
 
-    def tick(self, now: float) -> CoordinatorStep:
+    def tick(self, now: float) -> CoordinatorEffects:
         """Abort the transactions that have timed out, and resend unanswered messages."""
         messages: list[Outgoing] = []
         decisions: list[Outgoing] = []
@@ -315,14 +315,14 @@ class CoordinatorCore:
             if transaction.phase in _UNDECIDED and transaction.deadline <= now:
                 transaction.timed_out = True
                 transaction.retryable = transaction.phase is Phase.QUEUED
-                step = self._abort(transaction, Event.LATE, self._lateness(transaction), now)
-                messages += step.now
-                news += step.news
+                effects = self._abort(transaction, Event.LATE, self._lateness(transaction), now)
+                messages += effects.now
+                news += effects.news
             else:
                 # The decision may not be durable yet.
                 (decisions if transaction.phase is Phase.COMMITTING else messages).append(transaction.outgoing())
                 self._again(transaction, now)
-        return Step(now=tuple(messages), after=tuple(decisions), news=tuple(news))
+        return Effects(now=tuple(messages), after=tuple(decisions), news=tuple(news))
 
     def _lateness(self, transaction: Transaction) -> str:
         if transaction.phase is Phase.ACTIVE:
@@ -335,7 +335,7 @@ class CoordinatorCore:
         return f"{' and '.join(filter(None, causes))} within {transaction.timeout:g} s"
 
     @renamed_keywords(records="stored")
-    def recover(self, stored: StoredDecisions | Iterable[Decided | Failed], now: float) -> CoordinatorStep:
+    def recover(self, stored: StoredDecisions | Iterable[Decided | Failed], now: float) -> CoordinatorEffects:
         """After a restart, load the logged commit decisions that are not yet acknowledged, and resend them."""
         stored = stored_decisions(stored)
         self.log_id = stored.log_id
@@ -354,20 +354,20 @@ class CoordinatorCore:
             transaction.participants = {as_text(reference): reference for reference in record.participants}
             self._add(transaction)
             messages.append(self._tell(transaction, transaction.participants, now))
-        return Step(now=tuple(messages))
+        return Effects(now=tuple(messages))
 
     # --- decisions -------------------------------------------------------------------------------
 
-    def _decide(self, transaction: Transaction, now: float) -> CoordinatorStep:
+    def _decide(self, transaction: Transaction, now: float) -> CoordinatorEffects:
         """Decide to commit: persist the record, then send the decision."""
         transaction.enter(Event.AGREED, now)
-        return Step(
+        return Effects(
             records=(Decided(transaction.id, tuple(transaction.participants.values())),),
             after=(self._tell(transaction, transaction.participants, now), *self._next(transaction, now)),
             news=(transaction.news(final=False),),
         )
 
-    def _abort(self, transaction: Transaction, event: Event, reason: str, now: float) -> CoordinatorStep:
+    def _abort(self, transaction: Transaction, event: Event, reason: str, now: float) -> CoordinatorEffects:
         transaction.enter(event, now)
         transaction.reason = reason
         turns = self._next(transaction, now)
@@ -377,11 +377,11 @@ class CoordinatorCore:
             name: reference for name, reference in transaction.participants.items() if name not in transaction.vetoes
         }
         if transaction.phase is Phase.ABORTED or not prepared:
-            return self._finish(transaction, now).then(Step(now=turns))
+            return self._finish(transaction, now).then(Effects(now=turns))
         message = self._tell(transaction, prepared, now)
-        return Step(now=(message, *turns), news=(transaction.news(final=False),))
+        return Effects(now=(message, *turns), news=(transaction.news(final=False),))
 
-    def _finish(self, transaction: Transaction, now: float) -> CoordinatorStep:
+    def _finish(self, transaction: Transaction, now: float) -> CoordinatorEffects:
         """Finish a transaction whose participants have all responded to the decision."""
         commits = transaction.phase is Phase.COMMITTING
         if transaction.phase is not Phase.ABORTED:
@@ -396,7 +396,7 @@ class CoordinatorCore:
             lazy = (Failed(transaction.id, transaction.failure),)
         elif commits:
             lazy = (Finished(transaction.id),)
-        return Step(news=(transaction.news(final=True),), lazy=lazy)
+        return Effects(news=(transaction.news(final=True),), lazy=lazy)
 
     def _remember(self, transaction: Transaction) -> None:
         transaction.operations.clear()

@@ -19,6 +19,7 @@ from orbit_net._base.contracts import completed
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
+from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.history import History, ParticipantState
 from orbit_net._cluster.transactions.core.lock_table import Claim, LockTable, Place
 from orbit_net._cluster.transactions.core.messages import (
@@ -42,7 +43,6 @@ from orbit_net._cluster.transactions.core.records import (
     Voted,
     VoteRecord,
 )
-from orbit_net._cluster.transactions.core.step import Outgoing, Step
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import InvocationFailed, TransactionRefused
 
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, NodeId
 
 
-ParticipantStep: TypeAlias = Step[VoteRecord]
+ParticipantEffects: TypeAlias = Effects[VoteRecord]
 
 
 class _Order(Enum):
@@ -123,7 +123,7 @@ class _Doubt:
 class ParticipantCore:
     """The two-phase commit participants (actors) of one node, as a state machine without I/O or a clock.
 
-    Methods take ``now``, a monotonic time in seconds, and return a :class:`Step`: the log records that the caller must
+    Methods take ``now``, a monotonic time in seconds, and return :class:`Effects`: the log records that the caller must
     persist and the messages that it must send. Actor keys must be in text form (:func:`as_text`).
 
     Args:
@@ -157,7 +157,7 @@ class ParticipantCore:
         self._admit: Callable[[AddressableReference, TransactionId], None] | None = None
         """Raises :class:`TransactionRefused` if the node may not vote for an actor now."""
 
-    def recover(self, stored: Stored, now: float) -> ParticipantStep:
+    def recover(self, stored: Stored, now: float) -> ParticipantEffects:
         """Load a recovered log, and query the coordinators of its in-doubt transactions immediately."""
         self._states = dict(stored.states)
         self._history.recover(stored.applied, stored.horizons)
@@ -169,12 +169,12 @@ class ParticipantCore:
         """Return a copy of the committed states and the history, without the votes."""
         return Stored(dict(self._states), (), *self._history.export())
 
-    def _import(self, stored: Stored) -> Step[KeptRecord]:
+    def _import(self, stored: Stored) -> Effects[KeptRecord]:
         """Add committed states and history that another node has exported."""
         self._states.update(stored.states)
         pruned = self._history.merge(stored.applied, stored.horizons)
         kept = (Kept(*each) for each in stored.states.items())
-        return Step(records=(*pruned, *kept, *(Known(*name) for name in stored.applied)))
+        return Effects(records=(*pruned, *kept, *(Known(*name) for name in stored.applied)))
 
     # --- queries ---------------------------------------------------------------------------------
 
@@ -198,7 +198,7 @@ class ParticipantCore:
     def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
         """Return a transaction's state at one actor, for a status query, or None if the actor does not know it.
 
-        Send the result only after the log records of all earlier steps are durable.
+        Send the result only after the log records of all earlier effects are durable.
         """
         kind = _STATES.get(self.standing(as_text(actor), transaction_id))
         return None if kind is None else TransactionState(kind)
@@ -234,10 +234,10 @@ class ParticipantCore:
         transaction_id: TransactionId,
         operations: Sequence[TransactionOperation],
         now: float,
-    ) -> ParticipantStep:
+    ) -> ParticipantEffects:
         """Prepare a transaction's operations on one actor, and vote on them.
 
-        The vote is among the messages of the returned step, or of a later step if another transaction has locked the
+        The vote is among the returned messages. A later call returns it instead if another transaction has locked the
         actor.
         """
         actor = as_text(actor)
@@ -246,43 +246,43 @@ class ParticipantCore:
             case _Move.DECIDE:
                 return self._decide(name, operations, now)
             case _Move.SAY_YES:
-                return Step(after=(self._yes(name, operations),))
+                return Effects(after=(self._yes(name, operations),))
             case _:
-                return Step(after=(_vote(name, TransactionVote.no(self._history.reason(name))),))
+                return Effects(after=(_vote(name, TransactionVote.no(self._history.reason(name))),))
 
-    def commit(self, actor: AddressableReference, transaction_id: TransactionId, now: float) -> ParticipantStep:
+    def commit(self, actor: AddressableReference, transaction_id: TransactionId, now: float) -> ParticipantEffects:
         """Commit a prepared transaction on one actor."""
         return self._obey((as_text(actor), transaction_id), _Order.COMMIT, "", now)
 
     def abort(
         self, actor: AddressableReference, transaction_id: TransactionId, reason: str, now: float
-    ) -> ParticipantStep:
+    ) -> ParticipantEffects:
         """Abort a transaction on one actor."""
         return self._obey((as_text(actor), transaction_id), _Order.ABORT, reason or "aborted", now)
 
-    def on_status(self, transaction_id: TransactionId, state: TransactionState, now: float) -> ParticipantStep:
+    def on_status(self, transaction_id: TransactionId, state: TransactionState, now: float) -> ParticipantEffects:
         """Commit or abort an in-doubt transaction as its coordinator reports. An undecided state changes nothing."""
         # Ignore a duplicate response. After "still preparing", the query is repeated later.
         doubt = self._doubts.get(transaction_id)
         if doubt is None or not (state.kind.commits or state.kind.aborts):
-            return Step()
+            return Effects()
         order = _Order.COMMIT if state.kind.commits else _Order.ABORT
         reason = state.details or "aborted by its coordinator"
-        step: ParticipantStep = Step()
+        effects: ParticipantEffects = Effects()
         for actor in list(doubt.actors):
-            step = step.then(self._obey((actor, transaction_id), order, reason, now))
-        return step
+            effects = effects.then(self._obey((actor, transaction_id), order, reason, now))
+        return effects
 
-    def _obey(self, name: Name, order: _Order, reason: str, now: float) -> ParticipantStep:
+    def _obey(self, name: Name, order: _Order, reason: str, now: float) -> ParticipantEffects:
         """Execute a decision, then let the transactions that waited for the actor vote."""
         return self._hand_over(name[0], self._carry_out(name, order, reason, now), now)
 
-    def _hand_over(self, actor: AddressableReference, step: ParticipantStep, now: float) -> ParticipantStep:
+    def _hand_over(self, actor: AddressableReference, effects: ParticipantEffects, now: float) -> ParticipantEffects:
         while (claim := self._locks.pop(actor, now)) is not None:
-            step = step.then(self._vote_on(claim, now))
-        return step
+            effects = effects.then(self._vote_on(claim, now))
+        return effects
 
-    def _carry_out(self, name: Name, order: _Order, reason: str, now: float) -> ParticipantStep:
+    def _carry_out(self, name: Name, order: _Order, reason: str, now: float) -> ParticipantEffects:
         standing = self.standing(*name)
         match _MOVES[standing, order]:
             case _Move.APPLY:
@@ -291,23 +291,23 @@ class ParticipantCore:
                 # The record is lazy: if a crash loses it, the vote is in doubt again, and presumed abort resolves it.
                 self._release(name, now)
                 self._history.abort(name, reason)
-                return Step(now=(_acknowledgement(name),), lazy=(Undone(*name),))
+                return Effects(now=(_acknowledgement(name),), lazy=(Undone(*name),))
             case _Move.NOTE:
                 self._history.abort(name, reason)
                 waited = self._locks.withdraw(name) is not None
                 after = (_vote(name, TransactionVote.no(reason)),) if waited else ()
-                return Step(now=(_acknowledgement(name),), after=after)
+                return Effects(now=(_acknowledgement(name),), after=after)
             case _Move.ACKNOWLEDGE:
-                return Step(after=(_acknowledgement(name),))
+                return Effects(after=(_acknowledgement(name),))
             case _:
                 error = f"{name[0]} cannot {order.value} {name[1]}: its local state is {standing.value}"
-                return Step(after=(_acknowledgement(name, error),))
+                return Effects(after=(_acknowledgement(name, error),))
 
     # --- voting and committing -------------------------------------------------------------------
 
-    def _decide(self, name: Name, operations: Sequence[TransactionOperation], now: float) -> ParticipantStep:
+    def _decide(self, name: Name, operations: Sequence[TransactionOperation], now: float) -> ParticipantEffects:
         if self._locks.waits(name):
-            return Step()  # a duplicate of a Prepare that is waiting for the lock
+            return Effects()  # a duplicate of a Prepare that is waiting for the lock
         claim = Claim(
             name, tuple(operations), shared=all(map(is_read, operations)), until=now + self.config.lock_timeout
         )
@@ -315,15 +315,15 @@ class ParticipantCore:
             case Place.FIRST:
                 return self._vote_on(claim, now)
             case Place.WAITING:
-                return Step()
+                return Effects()
             case Place.REFUSED:
                 return self._refuse(name, f"{name[0]} is locked by {self._locks.holder(name[0])}", retryable=True)
 
-    def _refuse(self, name: Name, reason: str, *, retryable: bool = False) -> ParticipantStep:
+    def _refuse(self, name: Name, reason: str, *, retryable: bool = False) -> ParticipantEffects:
         self._history.abort(name, reason)
-        return Step(after=(_vote(name, TransactionVote.no(reason, retryable=retryable)),))
+        return Effects(after=(_vote(name, TransactionVote.no(reason, retryable=retryable)),))
 
-    def _vote_on(self, claim: Claim, now: float) -> ParticipantStep:
+    def _vote_on(self, claim: Claim, now: float) -> ParticipantEffects:
         """Vote on a transaction that has been granted the lock."""
         name = actor, transaction_id = claim.name
         if self._locks.is_spent(name):  # checked now, not on arrival: it may have waited since
@@ -336,7 +336,7 @@ class ParticipantCore:
             return self._refuse(name, str(error), retryable=error.retryable)
         # Lock before the record is durable, since another Prepare may arrive meanwhile. The vote is sent only after it.
         self._hold(name, state, now, now + self.config.ask_initial)
-        return Step(records=(Voted(actor, transaction_id, state),), after=(self._yes(name, claim.operations),))
+        return Effects(records=(Voted(actor, transaction_id, state),), after=(self._yes(name, claim.operations),))
 
     def _yes(self, name: Name, operations: Sequence[TransactionOperation]) -> Outgoing:
         """Return a yes vote, with the actor's state if that was requested. The lock keeps the state unchanged."""
@@ -368,13 +368,13 @@ class ParticipantCore:
             raise TransactionRefused(f"the actor type {actor.addressable_type!r} is not registered as a participant")
         return behaviour
 
-    def _apply(self, name: Name, now: float) -> ParticipantStep:
+    def _apply(self, name: Name, now: float) -> ParticipantEffects:
         actor, transaction_id = name
         state = self._release(name, now)
         if state is not None:
             self._states[actor] = state
         lazy = self._history.apply(name)
-        return Step(records=(Applied(actor, transaction_id),), after=(_acknowledgement(name),), lazy=lazy)
+        return Effects(records=(Applied(actor, transaction_id),), after=(_acknowledgement(name),), lazy=lazy)
 
     # --- in-doubt transactions -------------------------------------------------------------------
 
@@ -411,12 +411,12 @@ class ParticipantCore:
             return late if ask is None else ask
         return min(ask, late)
 
-    def tick(self, now: float) -> ParticipantStep:
+    def tick(self, now: float) -> ParticipantEffects:
         """Reject the lock requests that have timed out, and query the coordinators of in-doubt transactions."""
-        step: ParticipantStep = Step()
+        effects: ParticipantEffects = Effects()
         for name in self._locks.late(now):
             reason = f"{name[0]} is locked by {self._locks.holder(name[0])}"
-            step = self._hand_over(name[0], step.then(self._refuse(name, reason, retryable=True)), now)
+            effects = self._hand_over(name[0], effects.then(self._refuse(name, reason, retryable=True)), now)
         questions = []
         while (due := self.due()) is not None and due <= now:
             doubt = heapq.heappop(self._timers)[2]
@@ -424,7 +424,7 @@ class ParticipantCore:
             doubt.ask = now + doubt.delay
             doubt.delay = min(doubt.delay * 2, self.config.ask_max)
             heapq.heappush(self._timers, (doubt.ask, next(self._order), doubt))
-        return step.then(Step(now=tuple(questions)))
+        return effects.then(Effects(now=tuple(questions)))
 
     def __repr__(self) -> str:
         return f"<ParticipantCore {self.node}, {len(self._states)} actors, {len(self._doubts)} in doubt>"

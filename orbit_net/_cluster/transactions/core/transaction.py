@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
+from orbit_net._cluster.transactions.core.effects import News, Outgoing
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare, StateKind, TransactionState
-from orbit_net._cluster.transactions.core.step import News, Outgoing
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionRefused
 

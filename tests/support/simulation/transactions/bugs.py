@@ -47,13 +47,13 @@ BUGS = {
     ),
     "no decision is written": Bug(CoordinatorCore, "_decide", "records=(Decided(", "lazy=(Decided("),
     "one vote is enough": Bug(
-        CoordinatorCore, "vote", "return Step() if transaction.waiting else self._decide", "return self._decide"
+        CoordinatorCore, "vote", "return Effects() if transaction.waiting else self._decide", "return self._decide"
     ),
     "a no is taken for a yes": Bug(CoordinatorCore, "vote", "if not yes:\n", "if False:\n"),
     "one acknowledgement is enough": Bug(
         CoordinatorCore,
         "acknowledge",
-        "return Step() if transaction.waiting else self._finish",
+        "return Effects() if transaction.waiting else self._finish",
         "return self._finish",
         seed=7,
     ),
@@ -136,11 +136,11 @@ BUGS = {
     "a reply does not wait for the disk": Bug(
         CoreDriver,
         "reply",
-        "self._journal.submit(step, partial(self._reply, step, take))",
-        "self._journal.submit(step, lambda: None); self._reply(step, take)",
+        "self._journal.submit(effects, partial(self._reply, effects, take))",
+        "self._journal.submit(effects, lambda: None); self._reply(effects, take)",
     ),
     "a state is told before it is durable": Bug(
-        CoreDriver, "sync", "await self._journal.written(Step())", "pass", seed=2
+        CoreDriver, "sync", "await self._journal.written(Effects())", "pass", seed=2
     ),
     "a coordinator goes on after its log has failed": Bug(CoreDriver, "_fail", "self.failure = error", "pass"),
     "what is written is taken for durable at once": Bug(

@@ -1,4 +1,4 @@
-"""The output of one step of the two-phase commit state machines: records to persist and messages to send, in order."""
+"""The output of the two-phase commit state machines: records to persist and messages to send, in order."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ class News:
 
 
 @dataclass(frozen=True, slots=True)
-class Step(Generic[Record]):
+class Effects(Generic[Record]):
     """Work for the driver: send ``now``; persist ``records``; then send ``after`` and publish ``news``.
 
-    Records are persisted in the order of their steps, and a step without records also waits for earlier ones. So the
-    core can continue as if they were durable. ``lazy`` records keep their order but may be written later; losing one
-    costs only a query or a resend.
+    Records are persisted in the order in which the core returned them. Effects without records also wait until the
+    earlier records are durable. So the core can continue as if its records were durable already. ``lazy`` records keep
+    their order but may be written later; losing one costs only a query or a resend.
     """
 
     now: tuple[Outgoing, ...] = ()
@@ -57,9 +57,9 @@ class Step(Generic[Record]):
     news: tuple[News, ...] = ()
     lazy: tuple[Record, ...] = ()
 
-    def then(self, other: Step[Record]) -> Step[Record]:
-        """Combine this step with the next one, keeping the order of their records."""
+    def then(self, other: Effects[Record]) -> Effects[Record]:
+        """Combine these effects with the next ones, keeping the order of their records."""
         records, lazy = self.records, self.lazy + other.lazy
         if other.records:
             records, lazy = (*records, *self.lazy, *other.records), other.lazy
-        return Step(self.now + other.now, records, self.after + other.after, self.news + other.news, lazy)
+        return Effects(self.now + other.now, records, self.after + other.after, self.news + other.news, lazy)
