@@ -6,7 +6,7 @@
     workloads    the load that a client generates
     worker       the measured process
     processes    worker process management
-    rounds       the interleaved measurement of a section
+    repetitions  the interleaved measurement of a section
     page         the samples as Markdown
     command      the command line
 

@@ -17,7 +17,7 @@ from typing import Any
 from . import page, plot
 from .generated import generate
 from .machine import describe
-from .rounds import Plan, measure
+from .repetitions import Plan, measure
 from .sections import SECTIONS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -34,7 +34,7 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> int:
         prog="bench", description=f"Measure orbit_net and its peers, and write {DATA}, {PAGE} and the README's table."
     )
     add = parser.add_argument
-    add("--quick", action="store_true", help="one short round, which is only printed")
+    add("--quick", action="store_true", help="one short repetition, which is only printed")
     add("--only", action="append", choices=SECTIONS, help="one section, which is only printed; repeatable")
     add("--rows", type=re.compile, metavar="REGEX", help="with --only: measure only the rows whose label matches")
     add("--write", action="store_true", help="with --quick or --only: replace the measured sections in the files")
@@ -48,8 +48,13 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> int:
     if options.render or (writes and options.only):
         data = json.loads((root / DATA).read_text("utf-8"))
     else:
-        rounds, seconds = (1, 0.02) if options.quick else (25, 0.25)
-        data = {**describe(options.pypy, options.free_threaded), "rounds": rounds, "seconds": seconds, "sections": {}}
+        repetitions, seconds = (1, 0.02) if options.quick else (25, 0.25)
+        data = {
+            **describe(options.pypy, options.free_threaded),
+            "repetitions": repetitions,
+            "seconds": seconds,
+            "sections": {},
+        }
     failed = [] if options.render else _run(data, options, root / DATA if writes else None)
     if writes:
         readme = root / "README.md"
@@ -65,7 +70,7 @@ def _run(data: dict[str, Any], options: argparse.Namespace, file: Path | None) -
     """Measure into ``data``, which is saved after each section. Return the peers that failed."""
     failed, names = [], options.only or SECTIONS
     with tempfile.TemporaryDirectory() as folder:
-        plan = Plan(data["rounds"], data["seconds"], Path(folder), options.pypy, options.free_threaded)
+        plan = Plan(data["repetitions"], data["seconds"], Path(folder), options.pypy, options.free_threaded)
         if any(SECTIONS[name].has_protos for name in names):
             generate(Path(folder), large="large" in names)
         for name in names:

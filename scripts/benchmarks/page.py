@@ -9,7 +9,7 @@ from operator import mul, truediv
 from statistics import median, quantiles
 from typing import Any
 
-from .rounds import Samples
+from .repetitions import Samples
 from .sections import LOADS
 
 Cell = Callable[[Samples, str], str]
@@ -22,18 +22,18 @@ _HEAD = """\
 The last full run: {date}, Linux on {machine}; {versions}.
 
 Unless a section says otherwise, client and server are separate processes on one machine, connected by loopback TCP. The
-machine's speed drifts, so the cases that a table compares are measured alternately. After a warm-up, each *round* runs
-every case for about {seconds:g} s (less for single messages, more for clusters). Each figure is the median of the
-rounds. On another machine, even the ratios
+machine's speed drifts, so the cases that a table compares are measured alternately. After a warm-up, each *repetition*
+runs every case for about {seconds:g} s (less for single messages, more for clusters). Each figure is the median of the
+repetitions. On another machine, even the ratios
 between cases can differ by much more than the confidence intervals shown here.
 
 The tables use this notation:
 
 - **A pair** such as 40/50 µs gives the CPU time per call of the **client/server**, each summed over all its threads.
 - **×** marks a ratio to the figure in the table's first row, unless the section names another baseline. The ratio is
-  computed within each round, before the median is taken.
+  computed within each repetition, before the median is taken.
 - **±** gives the approximate 95 % confidence interval of the median: 1.57 times the interquartile range, divided by the
-  square root of the number of rounds. A pair shows the wider of its two intervals.
+  square root of the number of repetitions. A pair shows the wider of its two intervals.
 - ***orbit_net*** is a program that uses the native API. ***adapter*** is the grpcio program, run unchanged on
   orbit_net's [grpcio adapter](../migration/grpcio.md).
 
@@ -93,10 +93,10 @@ def _figure(value: float) -> str:
 def _medians(series: Sequence[Sequence[float]], show: Callable[[float], str], unit: str) -> str:
     """Format the median of each series, and the widest of their confidence intervals (McGill, Tukey and Larsen)."""
     text = "/".join(show(median(values)) for values in series) + unit
-    if (rounds := len(series[0])) < 3:
+    if (repetitions := len(series[0])) < 3:
         return text
     spread = max((high - low) / (middle or 1) for low, middle, high in map(quantiles, series))
-    return f"{text} ±{157 * spread / rounds**0.5:.0f} %"
+    return f"{text} ±{157 * spread / repetitions**0.5:.0f} %"
 
 
 def _value(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per: int = 1) -> Cell:
@@ -461,8 +461,8 @@ def section(name: str, samples: Samples) -> str:
     rows = [[peer, *(_text(cell, samples, peer) for cell in columns.values())] for peer in samples]
     if not rows:
         return ""
-    rounds = max(len(values) for peer in samples.values() for work in peer.values() for values in work.values())
-    head = [f"{rounds} round{'s' * (rounds > 1)}", *columns]
+    repetitions = max(len(values) for peer in samples.values() for work in peer.values() for values in work.values())
+    head = [f"{repetitions} repetition{'s' * (repetitions > 1)}", *columns]
     return "\n\n".join([f"## {title}", re.sub("\n +", "\n", text), _table(head, rows)])
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from statistics import median
 
-from .rounds import Samples
+from .repetitions import Samples
 
 _LINES = {
     "computes: orbit_net, asyncio": 'stroke="#0072b2"',

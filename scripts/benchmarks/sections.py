@@ -39,9 +39,9 @@ class Section:
     apart: bool = False
     """Run one peer at a time, for clusters that are compared only with themselves: idle nodes also take CPU time."""
     timed: bool = True
-    """If not, one round is enough, and the peers run concurrently."""
+    """If not, one repetition is enough, and the peers run concurrently."""
     has_protos: bool = False
-    max_rounds: int | None = None
+    max_repetitions: int | None = None
     """For samples that take seconds and vary little."""
     warms_up: bool = True
 
@@ -129,7 +129,7 @@ SECTIONS = {
             Peer("orbit_net, grpcio's client", "link:GRPCIO", "link:OURS", only=("stream-down", "stream-up")),
             Peer("Raft", "snapshot", argument="19000000", only=("snapshot",)),
         ],
-        max_rounds=3,
+        max_repetitions=3,
     ),
     "overload": Section(
         LOADS,
@@ -140,7 +140,7 @@ SECTIONS = {
         ],
         stretch=32,
         apart=True,
-        max_rounds=1,
+        max_repetitions=1,
         warms_up=False,
     ),
     "isolation": Section(
@@ -149,7 +149,7 @@ SECTIONS = {
         stretch=6,
         apart=True,
         has_protos=True,
-        max_rounds=1,
+        max_repetitions=1,
         warms_up=False,
     ),
     "options": Section(

@@ -14,7 +14,7 @@ from .processes import Missing, Worker, WorkerFailed
 from .sections import Peer, Section
 
 Samples = dict[str, dict[str, dict[str, list[float]]]]
-"""By peer, workload and figure, the value of each round."""
+"""By peer, workload and figure, the value of each repetition."""
 
 _LIMIT = 60.0
 _JIT = 20
@@ -23,7 +23,7 @@ _JIT = 20
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    rounds: int
+    repetitions: int
     seconds: float
     generated: Path
     """The folder of the code that was generated from shop.proto."""
@@ -87,8 +87,8 @@ def measure(section: Section, plan: Plan, log: Callable[[str], None]) -> tuple[S
     for peers in zip(section.peers) if section.apart else [section.peers]:
         with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
             list(pool.map(partial(attempt, start), peers))
-            each, rounds = (map, plan.rounds) if section.timed else (pool.map, 1)
-            for number in range(not section.warms_up, min(rounds, section.max_rounds or rounds) + 1):
+            each, repetitions = (map, plan.repetitions) if section.timed else (pool.map, 1)
+            for number in range(not section.warms_up, min(repetitions, section.max_repetitions or repetitions) + 1):
                 for work in dict.fromkeys(work for peer in peers for work in peer.only or section.workloads):
                     list(each(partial(attempt, partial(sample, work, number > 0)), peers))
     return samples, failed
