@@ -9,7 +9,8 @@ arrive. So a slow reader stops its sender, and the windows bound our memory. Tha
 
 1. A message is larger than its window. The application cannot take it until all of it has arrived, and the rest cannot
    arrive until credit is returned.
-2. Streams that nobody reads fill the connection's window. A stream that *is* being read then gets nothing.
+2. Streams that the application does not read fill the connection's window. A stream that *is* being read then gets
+   nothing.
 
 The idea
 --------
@@ -83,7 +84,7 @@ class FlowControl:
     __slots__ = (
         "_floor",
         "_is_far",
-        "_nobody_waits",
+        "_no_reader_waits",
         "_outbox",
         "_streams",
         "dry",
@@ -109,7 +110,7 @@ class FlowControl:
         self.ration: Callable[[int, int], int] | None = None
         self._streams = streams
         self._outbox = outbox
-        self._nobody_waits = True  # cached result of the last scan, valid until the next expect()
+        self._no_reader_waits = True  # cached result of the last scan, valid until the next expect()
 
     def on_handshake(self, now: float) -> None:
         """Handle the acknowledgement of our first SETTINGS."""
@@ -173,7 +174,7 @@ class FlowControl:
     def expect(self, stream: H2Stream) -> bool:
         """Note that a task waits for a stream's next message, and extend the windows if it does not fit them."""
         stream.wanted = True
-        self._nobody_waits = False
+        self._no_reader_waits = False
         grown = self.is_probing and self._on_starved(stream)
         relieved = self.window.available < self.dry and self._extend_connection()
         # Hot path: between messages, an open window needs no loan.
@@ -186,14 +187,14 @@ class FlowControl:
 
         The unread streams' own windows bound how much of the extra credit they can use.
         """
-        # Streams 1 to 20 arrive, 64 KiB on each, and nobody reads them; they fill the window of the connection.
+        # Streams 1 to 20 arrive, 64 KiB on each, and are not read. They fill the window of the connection.
         # A handler waits for a message on stream 21. The peer has it ready, and may not send a byte of it.
         # Reading the others is up to handlers that wait for stream 21: a deadlock, though every window is honest.
         # So the connection is lent a whole window, for all waiting readers to share, each time it runs dry.
-        if self.window.available >= self.dry or self._nobody_waits:
+        if self.window.available >= self.dry or self._no_reader_waits:
             return False
         if not any(stream.wanted for stream in self._streams.values()):
-            self._nobody_waits = True
+            self._no_reader_waits = True
             return False
         return self._extend_connection()
 

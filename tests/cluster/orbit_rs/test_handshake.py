@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._cluster.actors.actor_type import in_order, unwrapped
-from orbit_net._cluster.actors.links.handshake import Strangers
+from orbit_net._cluster.actors.links.handshake import UnidentifiedPeers
 from orbit_net._cluster.actors.reference import ActorProxy
 from orbit_net.client import BackoffPolicy, Channel
 from orbit_net.directory import StaticNodeResolver
@@ -58,7 +58,7 @@ def asked(peer):
 
 @pytest.mark.anyio
 async def test_second_peer_connection_to_a_peer_without_handshake_support_does_not_wait():
-    strangers = Strangers()
+    strangers = UnidentifiedPeers()
     invocation = Invocation(REFERENCE, "add", "[1]")
     async with OrbitRsNode() as peer:
         for wait in (0.05, FOREVER):
@@ -72,12 +72,12 @@ async def test_second_peer_connection_to_a_peer_without_handshake_support_does_n
 
 
 def test_cache_of_peers_without_handshake_support_is_bounded():
-    strangers = Strangers()
+    strangers = UnidentifiedPeers()
     for number in range(5_000):
-        strangers.note(PEER, f"host:{number}", strange=True)
+        strangers.note(PEER, f"host:{number}", unidentified=True)
     assert len(strangers) == 4_096
     assert (PEER, "host:0") not in strangers
-    strangers.note(PEER, "host:4999", strange=False)
+    strangers.note(PEER, "host:4999", unidentified=False)
     assert (PEER, "host:4999") not in strangers
 
 
@@ -121,7 +121,7 @@ async def test_peer_that_advertises_handshake_support_is_not_treated_as_legacy_w
     settings = LinkSettings(timeout=10.0, greeting_wait=1e-9, backoff=FAST.backoff)
     async with cluster("n1", "c1", settings=settings) as ([node, caller], _):
         assert await caller.ref("Ledger", "a").invoke("add", amount=2) == 2
-        assert not caller._links.get(node.node_id)._handshake.strange
+        assert not caller._links.get(node.node_id)._handshake.unidentified
 
 
 @pytest.mark.anyio

@@ -37,7 +37,7 @@ _CACHE_SIZE: Final = 4_096
 """Size of the cache of peers without a handshake. An evicted one costs another ``greeting_wait``."""
 
 
-class Strangers:
+class UnidentifiedPeers:
     """An LRU set of the peers, by node and address, that did not answer the handshake."""
 
     __slots__ = ("_known",)
@@ -45,9 +45,9 @@ class Strangers:
     def __init__(self) -> None:
         self._known: BoundedDict[tuple[NodeId | None, str], None] = BoundedDict(_CACHE_SIZE)
 
-    def note(self, peer: NodeId | None, target: str, *, strange: bool) -> None:
+    def note(self, peer: NodeId | None, target: str, *, unidentified: bool) -> None:
         """Record whether a peer has failed to identify itself."""
-        if strange:
+        if unidentified:
             self._known[peer, target] = None
         else:
             self._known.pop((peer, target), None)
@@ -60,26 +60,31 @@ class Strangers:
 
 
 class Handshake:
-    """Runs the handshake on each stream of a link. ``strange`` is true if the peer did not identify itself."""
+    """Runs the handshake on each stream of a link. ``unidentified`` is true if the peer did not identify itself."""
 
     def __init__(
-        self, source: NodeId, peer: NodeId | None, target: str, settings: LinkSettings, strangers: Strangers
+        self,
+        source: NodeId,
+        peer: NodeId | None,
+        target: str,
+        settings: LinkSettings,
+        unidentified_peers: UnidentifiedPeers,
     ) -> None:
         self._source = source
         self._peer = peer
         self._target = target
         self._mode = settings.greetings.get(peer, settings.greeting) if peer is not None else settings.greeting
         self._wait = settings.greeting_wait
-        self._strangers = strangers
-        self.strange = False
+        self._unidentified_peers = unidentified_peers
+        self.unidentified = False
 
     async def greet(self, stream: ClientStream[MessageProto, MessageProto]) -> None:
         """Request the peer's node ID, which shows that the stream is open and reaches the right node.
 
         Raises :class:`ConnectError`. The caller must apply a timeout.
         """
-        self.strange = self._mode == "skipped"
-        if self.strange:
+        self.unidentified = self._mode == "skipped"
+        if self.unidentified:
             await stream.send_request()
             return
         await stream.send_message(MessageConverter.to_proto(Message(_HANDSHAKE_ID, InfoRequest(), self._source)))
@@ -88,13 +93,13 @@ class Handshake:
             return
         # One version of Orbit-RS ignores the request. Do not wait again for a peer that ignored it before; :meth:`late`
         # handles a response that arrives after all.
-        if (self._peer, self._target) in self._strangers:
-            self.strange = True
+        if (self._peer, self._target) in self._unidentified_peers:
+            self.unidentified = True
             return
         with anyio.move_on_after(self._wait):
             self._on_answer(await stream.recv_message())
             return
-        self._note(strange=True)
+        self._note(unidentified=True)
 
     async def _introduces(self, stream: ClientStream[MessageProto, MessageProto]) -> bool:
         await stream.recv_initial_metadata()
@@ -107,18 +112,18 @@ class Handshake:
             self._check(content)
         # The other version echoes every message.
         elif isinstance(content, InfoRequest) and self._mode == "tried":
-            self._note(strange=True)
+            self._note(unidentified=True)
         else:
             raise ConnectError(f"node handshake failed: {self._peer or self._target} did not identify itself")
 
     def _check(self, info: InfoResponse) -> None:
         if self._peer is not None and info.node_id != self._peer:
             raise ConnectError(f"expected the node {self._peer} at {self._target}, found {info.node_id}")
-        self._note(strange=False)
+        self._note(unidentified=False)
 
-    def _note(self, *, strange: bool) -> None:
-        self.strange = strange
-        self._strangers.note(self._peer, self._target, strange=strange)
+    def _note(self, *, unidentified: bool) -> None:
+        self.unidentified = unidentified
+        self._unidentified_peers.note(self._peer, self._target, unidentified=unidentified)
 
     def late(self, message: WireMessage | MessageProto) -> None:
         """Handle a message that matches no pending request, which may be a late handshake response.

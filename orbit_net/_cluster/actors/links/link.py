@@ -19,7 +19,7 @@ from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
-from orbit_net._cluster.actors.links.handshake import DRAINED, STAYS, Handshake, Strangers
+from orbit_net._cluster.actors.links.handshake import DRAINED, STAYS, Handshake, UnidentifiedPeers
 from orbit_net._cluster.actors.links.pending_invocation import (
     AwaitedInvocation,
     PendingInvocation,
@@ -98,14 +98,14 @@ class LinkStream:
             while True:
                 while self._in_flight.forsaken:
                     number = self._in_flight.forsaken.popleft()
-                    if not self._handshake.strange:
+                    if not self._handshake.unidentified:
                         await stream.send_message(write(WireMessage.withdrawal(number)))
                 pending = self._in_flight.take()
                 if pending is None:
                     await self._work.wait()
                     continue
                 try:
-                    await stream.send_message(write(pending.wire(now(), strange=self._handshake.strange)))
+                    await stream.send_message(write(pending.wire(now(), unidentified=self._handshake.unidentified)))
                 except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot encode
                     self._in_flight.answered(pending.message.message_id)
                     pending.undelivered(ConfigurationError(f"the invocation cannot be sent: {error}"))
@@ -322,7 +322,7 @@ class Link(Openable):
         random: Random | None = None,
         timers: Timers | None = None,
         on_drained: Callable[[], None] | None = None,
-        strangers: Strangers | None = None,
+        strangers: UnidentifiedPeers | None = None,
         security: ClusterSecurity | None = None,
     ) -> None:
         self.source = source
@@ -330,7 +330,7 @@ class Link(Openable):
         self.target = target
         self.settings, tls = secured(settings or LinkSettings(), tls, security, source)
         self._security = security
-        known = Strangers() if strangers is None else strangers
+        known = UnidentifiedPeers() if strangers is None else strangers
         self._handshake = Handshake(source, peer, target, self.settings, known)
         self._options: dict[str, Any] = {"tls": tls, "interceptors": interceptors, "connector": connector}
         self._hosts = KnownHosts()

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.actors.chain import free
-from orbit_net._cluster.actors.links.handshake import Strangers
+from orbit_net._cluster.actors.links.handshake import UnidentifiedPeers
 from orbit_net._cluster.actors.links.link import NodeLink
 from orbit_net.errors import ConnectionLost
 from orbit_net.model import NodeStatus
@@ -41,7 +41,7 @@ class LinkPool:
         self._directory = directory
         self._settings = settings
         self._random = random
-        self._strangers = Strangers()
+        self._unidentified_peers = UnidentifiedPeers()
         self._security = security
         self._links: dict[NodeId, NodeLink] = {}
         self._tasks: Tasks | None = None
@@ -80,7 +80,7 @@ class LinkPool:
             connector=channels.connector(target),
             random=self._random,
             timers=self.timers,
-            strangers=self._strangers,
+            strangers=self._unidentified_peers,
             security=self._security,
             on_drained=lambda: self._directory.node_status(node_id, NodeStatus.DRAINING),
         )

@@ -80,17 +80,17 @@ class PendingInvocation:
         self.repeated = True
         self.message = replace(self.message, attempts=self.message.attempts + 1)
 
-    def wire(self, now: float, *, strange: bool) -> WireMessage:
+    def wire(self, now: float, *, unidentified: bool) -> WireMessage:
         """Return the request in the form that the peer accepts, with its remaining timeout and the target's lease.
 
-        A ``strange`` peer has not identified itself. Raises :class:`ConfigurationError` if the arguments cannot be
+        A ``unidentified`` peer has not identified itself. Raises :class:`ConfigurationError` if the arguments cannot be
         converted for it.
         """
         message = self.message
         content = message.content
-        if isinstance(content, Invocation) and (strange or content.wrapped):
+        if isinstance(content, Invocation) and (unidentified or content.wrapped):
             content = unwrapped(content)
-            if strange:
+            if unidentified:
                 content = in_order(content)
         left = self.until - now  # minus infinity if the caller is being cancelled
         return WireMessage(
