@@ -37,11 +37,11 @@ class WallClock:
     def __init__(self, wall: float, steady: float) -> None:
         self._ahead = wall - steady
 
-    def step(self, wall: float, steady: float) -> float:
+    def jump(self, wall: float, steady: float) -> float:
         """Return the wall clock's jump in seconds since the last call, or 0 if there was none."""
         before, self._ahead = self._ahead, wall - steady
-        step = self._ahead - before
-        return step if abs(step) >= _NOTICED else 0.0
+        seconds = self._ahead - before
+        return seconds if abs(seconds) >= _NOTICED else 0.0
 
 
 _MARGIN: Final = 0.1
@@ -168,7 +168,7 @@ class Membership:
         while True:
             await anyio.sleep(pause)
             asked, day = anyio.current_time(), datetime.now(UTC)
-            self._warn_of_clock_jump(clock.step(time.time(), asked))
+            self._warn_of_clock_jump(clock.jump(time.time(), asked))
             try:
                 await self._client.keep_alive(incarnation.lease, timeout=third)
                 incarnation.prolong(self._safe(asked))
@@ -185,14 +185,14 @@ class Membership:
                 _log.log(self._client.away.level(anyio.current_time()), text, self.node.id, error)
                 self._trouble, pause = str(error), self._client.settings.pause
 
-    def _warn_of_clock_jump(self, step: float) -> None:
-        if step:
+    def _warn_of_clock_jump(self, seconds: float) -> None:
+        if seconds:
             _log.warning(
                 "the wall clock on %s jumped by %+.0f s, or the machine was suspended. A clock jump does not "
                 "affect the node's lease, but after a suspend its actors may already run elsewhere: make actor "
                 "stores check the fencing token, current_invocation().fence, and check NTP",
                 self.node.id,
-                step,
+                seconds,
             )
 
     def lost(self, reason: str) -> None:

@@ -45,7 +45,7 @@ class Handover:
         self._sweep_at = -inf
         self._sweep_delay = _MIN_SWEEP_DELAY
 
-    async def step(self) -> None:
+    async def advance(self) -> None:
         """Do the part of the handover that is due. Whatever fails is repeated by the next call."""
         parts = self._parts
         self._update_peers()

@@ -136,7 +136,7 @@ class ReachMonitor(Feature):
     async def _hand_over(self) -> None:
         handover = Handover(self._parts, self._directory)
         while self._is_running:
-            await handover.step()
+            await handover.advance()
             await anyio.sleep(self._tick)
 
     # --- connections to the peers ----------------------------------------------------------------

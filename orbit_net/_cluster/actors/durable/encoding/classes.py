@@ -133,10 +133,10 @@ def _object_reader(
             if layout.fields is not None:
                 _check_tag(layout, value)
         given, unknown = {}, None
-        for field, key, step, plain, decode in readers:
+        for field, key, segment, plain, decode in readers:
             if key in value:
                 one = value[key]
-                given[field] = one if type(one) is plain else within(step, decode, one)
+                given[field] = one if type(one) is plain else within(segment, decode, one)
         if len(given) != len(value):
             if layout.fields is not None:
                 _check_tag(layout, value)
@@ -188,9 +188,9 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         if type(value) is not kind:  # a subclass would lose its class and its own fields
             raise unexpected(kind.__name__, value)
         written = {}
-        for name, key, step, plain, write in writers:
+        for name, key, segment, plain, write in writers:
             one = getattr(value, name, _MISSING)
-            written[key] = one if type(one) is plain else within(step, write, one)
+            written[key] = one if type(one) is plain else within(segment, write, one)
         active = visitor.get()
         if reads_back or (checks_attributes and not names.issuperset(value.__dict__)):
             if active is None:
@@ -205,10 +205,10 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         copy = decode(written)
         if not stored:
             return
-        for name, _, step, _, write in writers:
+        for name, _, segment, _, write in writers:
             mine, other = getattr(value, name), getattr(copy, name, _MISSING)
-            if mine != other and within(step, write, mine) != within(step, write, other):
-                raise Mismatch(f"the constructor of {kind.__name__} would change it on reading", step)
+            if mine != other and within(segment, write, mine) != within(segment, write, other):
+                raise Mismatch(f"the constructor of {kind.__name__} would change it on reading", segment)
         for name in sorted({*(value.__dict__ if has_dict else ()), *shared} - names):
             if not is_kept(value, name, copy):
                 problem = f"it is not a field of {kind.__name__}, so it would not be saved; give it a type annotation"
@@ -265,8 +265,8 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
         if not isinstance(value, (list, tuple)) or len(value) != count:
             raise unexpected(f"{count} items", value)
         written = [
-            one if type(one) is item.plain else within(step, item.encode, one)
-            for (step, item), one in zip(items, value, strict=True)
+            one if type(one) is item.plain else within(segment, item.encode, one)
+            for (segment, item), one in zip(items, value, strict=True)
         ]
         if (active := visitor.get()) is not None:
             active.encoded(layout, value, written)
@@ -280,8 +280,8 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
         if type(value) is not list:
             _check_tag(layout, value)
         given = [
-            one if type(one) is item.plain else within(step, item.decode, one)
-            for (step, item), one in zip(items, value, strict=False)
+            one if type(one) is item.plain else within(segment, item.decode, one)
+            for (segment, item), one in zip(items, value, strict=False)
         ]
         if len(given) < count:
             given += [makers[name]() for name in kind._fields[len(given) :]]
@@ -414,12 +414,12 @@ def _located(convert: Callable[[Any], Any], value: Any) -> Any:
     except Mismatch as error:
         fields = {}
         for name, one in value.items() if isinstance(value, dict) else ():
-            step, fields[name] = f".{name:.80}", one
+            segment, fields[name] = f".{name:.80}", one
             for given, problem in (({name: one}, f"with this field, {error.problem}"), (fields, _SECOND_OF_ONEOF)):
                 try:
                     convert(given)
                 except Mismatch:
-                    raise Mismatch(problem, step) from None
+                    raise Mismatch(problem, segment) from None
         raise
 
 

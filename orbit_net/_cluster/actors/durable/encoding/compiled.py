@@ -29,13 +29,13 @@ def {direction}(value):
         try:
 {conversions}
         except (Mismatch, RecursionError) as error:
-            raise below(step, error) from None
+            raise below(segment, error) from None
         return {result}
     return general.{direction}(value)
 """
 _CONVERSION = """\
             if type(v{index}) is not plain{index}:
-                step = {step!r}
+                segment = {segment!r}
                 v{index} = {direction}{index}(v{index})"""
 
 
@@ -49,15 +49,15 @@ def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attr
     for index, one in enumerate(fields.values()):
         namespace |= {f"plain{index}": one.plain, f"encode{index}": one.encode, f"decode{index}": one.decode}
 
-    def define(direction: str, applies: str, steps: Sequence[str], part: str, result: str) -> Any:
+    def define(direction: str, applies: str, segments: Sequence[str], part: str, result: str) -> Any:
         source = _TEMPLATE.format(
             direction=direction,
             applies=applies,
             variables=", ".join(f"v{index}" for index in range(len(names))),
-            parts=", ".join(map(part.format, steps)),
+            parts=", ".join(map(part.format, segments)),
             conversions="\n".join(
-                _CONVERSION.format(index=index, step=f".{name}", direction=direction)
-                for index, name in enumerate(steps)
+                _CONVERSION.format(index=index, segment=f".{name}", direction=direction)
+                for index, name in enumerate(segments)
             ),
             result=result,
         )

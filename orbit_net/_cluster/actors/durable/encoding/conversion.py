@@ -94,19 +94,19 @@ def visiting(active: Visitor | None, convert: Callable[..., Result], *arguments:
         visitor.reset(token)
 
 
-def within(step: str, convert: Callable[[Any], Any], value: Any) -> Any:
-    """Convert a part of a value, and prepend ``step`` to the path of a mismatch."""
+def within(segment: str, convert: Callable[[Any], Any], value: Any) -> Any:
+    """Convert a part of a value, and prepend ``segment`` to the path of a mismatch."""
     try:
         return convert(value)
     except (Mismatch, RecursionError) as error:
-        raise below(step, error) from None
+        raise below(segment, error) from None
 
 
-def below(step: str, error: Mismatch | RecursionError) -> Mismatch:
-    """Return the error of a part of a value, with ``step`` before its path."""
+def below(segment: str, error: Mismatch | RecursionError) -> Mismatch:
+    """Return the error of a part of a value, with ``segment`` before its path."""
     if isinstance(error, Mismatch):
-        return type(error)(error.problem, step + error.path, error.raised)
-    return Mismatch("the value is circular, or nested too deeply", step)
+        return type(error)(error.problem, segment + error.path, error.raised)
+    return Mismatch("the value is circular, or nested too deeply", segment)
 
 
 def unexpected(expected: str, value: Any) -> Mismatch:

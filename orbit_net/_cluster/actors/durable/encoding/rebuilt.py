@@ -56,14 +56,14 @@ def marking_rebuilt(upgrade: Callable[[Any], Any], data: Any) -> Any:
 
 def _parts(value: Any) -> list[tuple[Any, Any]]:
     parts = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
-    return [(step, one) for step, one in parts if isinstance(one, (dict, list))]
+    return [(segment, one) for segment, one in parts if isinstance(one, (dict, list))]
 
 
 def _classes(value: Any, path: Path = ()) -> Iterator[tuple[Path, Any, str]]:
     if (tag := tag_of(value)) is not None and not member_of(value):
         yield path, value, tag
-    for step, one in _parts(value):
-        yield from _classes(one, (*path, step))
+    for segment, one in _parts(value):
+        yield from _classes(one, (*path, segment))
 
 
 def _marked(value: Any, path: Path, lost: dict[Path, Origin], every: Collection[Origin]) -> Any:
@@ -72,6 +72,6 @@ def _marked(value: Any, path: Path, lost: dict[Path, Origin], every: Collection[
         value.origins = [lost[path]] if path in lost else every
     else:
         value = copy(value)  # the hook may have returned a constant
-    for step, one in _parts(value):
-        value[step] = _marked(one, (*path, step), lost, every)
+    for segment, one in _parts(value):
+        value[segment] = _marked(one, (*path, segment), lost, every)
     return value

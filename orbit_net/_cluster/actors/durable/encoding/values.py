@@ -284,14 +284,14 @@ def _collection(kind: type, item: Converter) -> Converter:
 
 
 def _fixed(items: list[Converter]) -> Converter:
-    steps = [(f"[{index}]", item.plain, item[:2]) for index, item in enumerate(items)]
+    segments = [(f"[{index}]", item.plain, item[:2]) for index, item in enumerate(items)]
 
     def convert(direction: int, value: Any) -> list[Any]:
         if not isinstance(value, (list, tuple)) or len(value) != len(items):
             raise unexpected(f"{len(items)} items", value)
         return [
-            one if type(one) is plain else within(step, both[direction], one)
-            for (step, plain, both), one in zip(steps, value, strict=True)
+            one if type(one) is plain else within(segment, both[direction], one)
+            for (segment, plain, both), one in zip(segments, value, strict=True)
         ]
 
     return Converter(lambda value: convert(0, value), lambda value: tuple(convert(1, value)))

@@ -4,8 +4,8 @@ Its stored form is the record ``#schema/Type``, or an entry of a schema file::
 
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
-The optional field ``steps`` has an upgrade step (:class:`Step`) for each earlier version. Release 0.4.0 drops that
-field when it writes the record.
+The optional field ``steps`` has an upgrade step (:class:`UpgradeStep`) for each earlier version. Release 0.4.0 drops
+that field when it writes the record.
 
 An upgrade step with ``"converts":["state"]`` converts something, but it is unknown which fields. Release 0.5.0 stores
 that value in two cases: if it has seen ``upgrade_state`` perform the step, and if it has only guessed that the step
@@ -45,7 +45,7 @@ _MIGRATED: Final = "migrated"
 """Among the accepted keys of an entry that stays only for removed fields or reminders."""
 
 
-class Step(NamedTuple):
+class UpgradeStep(NamedTuple):
     """The conversion from one version to the next.
 
     Attributes:
@@ -65,11 +65,11 @@ class Step(NamedTuple):
         """Whether the step converts something, but its paths are unknown."""
         return self.converts == (WHOLE,)
 
-    def without_paths(self) -> Step:
+    def without_paths(self) -> UpgradeStep:
         """Return only the fact that the step exists. Without a sample, a hook that merely copies the state has one."""
         if not self.converts:
-            return Step()
-        return Step(converts=(WHOLE,), is_certain=self.is_certain and self.sample is not None)
+            return UpgradeStep()
+        return UpgradeStep(converts=(WHOLE,), is_certain=self.is_certain and self.sample is not None)
 
     def to_json(self, *, is_marked: bool) -> dict[str, Any]:
         """Return the stored form. ``is_marked`` is for a record, as opposed to a file."""
@@ -131,7 +131,7 @@ class History:
     started: str = ""
     epoch: int = 0
     approved: tuple[str, ...] = ()
-    steps: Mapping[int, Step] = field(default_factory=dict)
+    steps: Mapping[int, UpgradeStep] = field(default_factory=dict)
 
     @property
     def previous(self) -> ActorSchema | None:
@@ -352,11 +352,11 @@ class _HistoryRules:
         return {(one.method, one.field): one for one in self._changes[index] if one.rule == "added"}
 
 
-def read_steps(stored: Mapping[str, Any], *, is_marked: bool = False) -> dict[int, Step]:
+def read_steps(stored: Mapping[str, Any], *, is_marked: bool = False) -> dict[int, UpgradeStep]:
     """Return the steps of a parsed history. ``is_marked`` is for a record, as opposed to a file."""
     steps = {}
     for version, one in stored.get("steps", {}).items():
-        step = Step(one["sample"], tuple(map(str, one["converts"])), tuple(map(str, one["suspects"])))
+        step = UpgradeStep(one["sample"], tuple(map(str, one["converts"])), tuple(map(str, one["suspects"])))
         if is_marked and step.is_opaque:
             step = step._replace(is_certain=one.get("certain") is True)
         steps[int(version)] = step

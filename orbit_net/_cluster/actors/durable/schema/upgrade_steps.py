@@ -55,7 +55,7 @@ from orbit_net._cluster.actors.durable.definition import GapCheck, state_type_of
 from orbit_net._cluster.actors.durable.encoding.classes import is_message
 from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
 from orbit_net._cluster.actors.durable.encoding.leaves import differences, leaves_of
-from orbit_net._cluster.actors.durable.schema.history import MAX_SCHEMAS, Step
+from orbit_net._cluster.actors.durable.schema.history import MAX_SCHEMAS, UpgradeStep
 from orbit_net._cluster.actors.durable.schema.rules import Finding, Verdict, compare_types
 from orbit_net._cluster.actors.durable.schema.samples import sample_of
 from orbit_net._cluster.actors.durable.schema.schemas import digest, field_names
@@ -229,14 +229,14 @@ def _is_suggested(history: History, version: int, schema: ActorSchema) -> bool:
     return schema["version"] > version + 1 and (is_retyped or (is_raised and not changes))
 
 
-def _first_step(history: History, definition: ActorDefinition, version: int, schema: ActorSchema) -> Step:
+def _first_step(history: History, definition: ActorDefinition, version: int, schema: ActorSchema) -> UpgradeStep:
     """Return what the schemas show of a step that is not recorded, or was rolled back."""
     own = _last_schema(history, version)
     sample = None if own is None else sample_of(own)
     is_new = (history.previous or schema)["version"] <= version
     latest = _changes(own, schema) if own is not None and is_new else []
     renamed = {one.path for one in _renames(history, version, schema) if one in latest}
-    step = history.steps.get(version, Step())._replace(sample=sample, suspects=tuple(sorted(renamed)))
+    step = history.steps.get(version, UpgradeStep())._replace(sample=sample, suspects=tuple(sorted(renamed)))
     if definition.is_strict:
         return step._replace(converts=step.converts or (WHOLE,))
     if step.converts:
@@ -267,14 +267,16 @@ def _is_unfounded_in_record(history: History, definition: ActorDefinition, versi
     return bool(retypings) and all(one.verdict is Verdict.FAILURE or one.wider == "float" for one in retypings)
 
 
-def _is_unfounded(history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: Step) -> bool:
+def _is_unfounded(
+    history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: UpgradeStep
+) -> bool:
     """Return whether a step that the probe does not see is only a guess, which must not fail a record."""
     if step.is_certain or not step.converts or definition.is_strict or not definition.has_hook:
         return False
     if _has_step(definition, version, step.sample):
         return False
     running = (history.previous or schema)["version"]
-    if not history.steps.get(version, Step()).converts:  # the guess is that of _first_step
+    if not history.steps.get(version, UpgradeStep()).converts:  # the guess is that of _first_step
         is_new_version = schema["version"] > running and not history.has(schema)
         return not is_new_version or _may_have_step(definition, version)
     if running <= version:  # it was rolled back
@@ -290,7 +292,9 @@ def _may_have_steps(history: History, definition: ActorDefinition, version: int,
     return has_first and all(_may_have_step(definition, one) for one in skipped)
 
 
-def _gap(history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: Step) -> Gap | None:
+def _gap(
+    history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: UpgradeStep
+) -> Gap | None:
     used, _, is_complete, _ = effect_of(definition, version, step.sample)
     lost = set(step.converts) - used if is_complete else set()
     if used and (WHOLE in lost or lost != set(step.converts)):  # the step stays, perhaps for fewer fields
@@ -327,7 +331,7 @@ def review_steps(history: History, definition: ActorDefinition, schema: ActorSch
             gap.code in approved or history.accepts_no_hook(version, schema)
         ):
             approved = tuple(one for one in approved if one != gap.code)
-            step, gap = Step(step.sample), None
+            step, gap = UpgradeStep(step.sample), None
         if gap is not None:
             gaps.append(gap)
         # A step that a release has done without stays optional: the hook of a later version may ignore its argument.

@@ -1,6 +1,6 @@
 """The core of a turn: given what its method did, what is saved and what the caller receives. No I/O.
 
-The runner reads the record and the clock, calls the method, and executes the :class:`Step` that is decided here.
+The runner reads the record and the clock, calls the method, and executes the :class:`Ending` that is decided here.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Action(Enum):
 COMMIT: Final = Action.COMMIT
 
 
-class Step(NamedTuple):
+class Ending(NamedTuple):
     """The end of a turn. ``result`` is the response, unless saving ``document`` fails."""
 
     action: Action
@@ -51,14 +51,14 @@ class Step(NamedTuple):
     document: Document | None = None
 
 
-def replay(before: Document, header: Header, fingerprint: Fingerprint | None, now: int) -> Step | None:
+def replay(before: Document, header: Header, fingerprint: Fingerprint | None, now: int) -> Ending | None:
     """Return the end of a call that must not run (again), or None."""
     result = before.receipts.earlier_outcome(header, fingerprint, now)
     if result is None:
         return None
     if not isinstance(result, InvocationValue):
-        return Step(Action.RESPOND, result)
-    return Step(Action.JOIN if header.transaction else Action.COMMIT, result)
+        return Ending(Action.RESPOND, result)
+    return Ending(Action.JOIN if header.transaction else Action.COMMIT, result)
 
 
 def after_success(
@@ -68,26 +68,26 @@ def after_success(
     fingerprint: Fingerprint | None,
     result: InvocationValue,
     now: int,
-) -> Step:
+) -> Ending:
     """Return the end of a turn whose method has returned.
 
     A repeated call is recorded even if it changed nothing: that prevents its first attempt from being saved later.
     """
     action = Action.JOIN if header.transaction else COMMIT
     if not (has_changed(before, after) or header.repeated or (header.key and not header.derived)):
-        return Step(action, result)
+        return Ending(action, result)
     receipts = after.receipts.with_success(header, fingerprint, result.value, now)
-    return Step(action, result, Document(after.state, after.reminders, receipts))
+    return Ending(action, result, Document(after.state, after.reminders, receipts))
 
 
-def after_failure(before: Document, header: Header, failure: InvocationFailure, now: int, *, trusted: bool) -> Step:
+def after_failure(before: Document, header: Header, failure: InvocationFailure, now: int, *, trusted: bool) -> Ending:
     """Return the end of a turn that has failed. Without ``trusted``, an earlier save may still be on its way."""
     if header.transaction or failure.platform == CONFLICT:
-        return Step(Action.RESPOND, failure)
+        return Ending(Action.RESPOND, failure)
     if header.slot and header.repeated:
         document = before._replace(receipts=before.receipts.with_failure(header, failure, now))
-        return Step(Action.SETTLE, replace(failure, platform=SETTLED), document)
-    return Step(Action.SETTLE, failure, before) if header.key and not trusted else Step(Action.RESPOND, failure)
+        return Ending(Action.SETTLE, replace(failure, platform=SETTLED), document)
+    return Ending(Action.SETTLE, failure, before) if header.key and not trusted else Ending(Action.RESPOND, failure)
 
 
 def has_changed(before: Document, after: Document) -> bool:

@@ -313,17 +313,17 @@ class DurableRunner:
         if header.transaction or method.transactional:
             self.begin(context)
         now = self.host.now()
-        step = decisions.replay(before, header, context.fingerprint, now)
-        if step is None:
+        ending = decisions.replay(before, header, context.fingerprint, now)
+        if ending is None:
             result, after = await self._call(context, method, positional, named)
             # From here on the turn cannot be cancelled, since that would leave the outcome of its save unknown.
             if (interrupted := self._activation.end_cancellable()) is not None:
                 return interrupted
             if isinstance(result, InvocationValue):
-                step = decisions.after_success(before, after, header, context.fingerprint, result, now)
+                ending = decisions.after_success(before, after, header, context.fingerprint, result, now)
             else:
-                step = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
-        action, result, document = step
+                ending = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
+        action, result, document = ending
         if action is decisions.COMMIT:
             return await self._commit(context, document) or result
         if action is Action.SETTLE:
