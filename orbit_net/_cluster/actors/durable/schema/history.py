@@ -148,6 +148,11 @@ class History:
         """Return whether a schema is recorded."""
         return any(one.schema == schema for one in self.entries)
 
+    def last_schema(self, version: int) -> ActorSchema | None:
+        """Return the last schema that was deployed with a version, or None if that version is not recorded."""
+        schemas = [*(one.schema for one in self.entries), self.previous]
+        return next((one for one in reversed(schemas) if one is not None and one["version"] == version), None)
+
     def earlier(self, schema: ActorSchema) -> int:
         """Return the number of forms of the state other than that of ``schema``."""
         return len({digest(state_part(one)) for one in self.stored} - {digest(state_part(schema))})
@@ -312,7 +317,7 @@ class _HistoryRules:
         if _MIGRATED in accepted and not finding.method:
             return False
         if finding.rule == "hook":
-            return self._had_hook_after(old["version"])  # otherwise none was deleted; see upgrade_steps
+            return self._had_hook_after(old["version"])  # otherwise none was deleted; see guessed_steps
         return True
 
     def _had_hook_after(self, version: int) -> bool:

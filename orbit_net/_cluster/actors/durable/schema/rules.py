@@ -174,7 +174,7 @@ def compare(old: ActorSchema, new: ActorSchema) -> list[Finding]:
     if old["version"] > new["version"]:
         found.append(Finding("newer", "state", f"each actor that was saved with version {old['version']} fails"))
     else:
-        found += compare_types(old, new, old["state"], new["state"], "state")
+        found += state_changes(old, new)
         lacks_hook = "hook" in new  # the key exists only as "hook": false
         if old["version"] < new["version"] and lacks_hook:
             found = [one._replace(rule="hook", is_alike=False) if one.verdict is _ERROR else one for one in found]
@@ -194,6 +194,11 @@ def compare_types(old: ActorSchema, new: ActorSchema, before: Any, after: Any, p
     """Return the changes between two types, whose classes are in ``old`` and ``new``."""
     comparison = _Comparison(old, new)
     return [*comparison.types(before, after, path), *comparison.renames()]
+
+
+def state_changes(old: ActorSchema, new: ActorSchema) -> list[Finding]:
+    """Return the changes between the state types of two schemas."""
+    return compare_types(old, new, old["state"], new["state"], "state")
 
 
 def check_form(schema: ActorSchema) -> None:

@@ -171,6 +171,21 @@ def effect_of(definition: ActorDefinition, version: int, sample: Any = None) -> 
         probe.thread = None
 
 
+def has_step(definition: ActorDefinition, version: int, sample: Any = None) -> bool:
+    """Return whether the step from ``version`` uses a field of ``sample``."""
+    return bool(effect_of(definition, version, sample).paths)
+
+
+def may_have_step(definition: ActorDefinition, version: int) -> bool:
+    """Return whether the hook touches the state at all. Without a sample, the state itself is a placeholder."""
+    return has_step(definition, version, sample=None)
+
+
+def has_unused_step(definition: ActorDefinition) -> bool:
+    """Return whether the hook has a step from the class's own version, for which it is never called."""
+    return has_step(definition, definition.version) and not has_step(definition, definition.version + 1)
+
+
 def _effect(definition: ActorDefinition, version: int, sample: Any, probe: _Probe) -> Effect:
     names = sample if isinstance(sample, dict) else ()
     before = {name: _Placeholder(f"state.{name}", probe) for name in names}

@@ -33,13 +33,7 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
 A probe therefore has three outcomes. It *sees* an upgrade step if the hook uses a field. It *rules out* an upgrade step
 if the hook returns the state without touching it. Otherwise the probe is inconclusive, as for upgrade step 2 above.
 
-Release 0.4.0 records no upgrade steps. So for schemas that 0.4.0 has recorded, a node has to guess: it assumes that the
-first version with an ``upgrade_state`` hook needed an upgrade step. If the probe does not see this guessed upgrade
-step, the node normally just warns. It reports a gap in only three cases:
-
-- The class sets ``strict_upgrades``.
-- The class has no hook any more.
-- The class has a new version, and the probe rules the guessed upgrade step out.
+A history that release 0.4.0 has written has no upgrade steps, so a node has to guess them: see :mod:`.guessed_steps`.
 
 A node never runs the hook on sample values. Only the command ``orbit-net state check`` does.
 """
@@ -55,11 +49,18 @@ from orbit_net._cluster.actors.durable.definition import GapCheck, state_type_of
 from orbit_net._cluster.actors.durable.encoding.classes import is_message
 from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
 from orbit_net._cluster.actors.durable.encoding.leaves import differences, leaves_of
+from orbit_net._cluster.actors.durable.schema.guessed_steps import is_suggested, is_unfounded
 from orbit_net._cluster.actors.durable.schema.history import MAX_SCHEMAS, UpgradeStep
-from orbit_net._cluster.actors.durable.schema.rules import Finding, Verdict, compare_types
+from orbit_net._cluster.actors.durable.schema.rules import Finding, Verdict, state_changes
 from orbit_net._cluster.actors.durable.schema.samples import sample_of
 from orbit_net._cluster.actors.durable.schema.schemas import digest, field_names
-from orbit_net._cluster.actors.durable.schema.step_probe import WHOLE, effect_of
+from orbit_net._cluster.actors.durable.schema.step_probe import (
+    WHOLE,
+    effect_of,
+    has_step,
+    has_unused_step,
+    may_have_step,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -164,26 +165,9 @@ def _read(definition: ActorDefinition, sample: Any, version: int) -> Leaves | Ex
         return error
 
 
-def _has_step(definition: ActorDefinition, version: int, sample: Any = None) -> bool:
-    return bool(effect_of(definition, version, sample).paths)
-
-
-def _may_have_step(definition: ActorDefinition, version: int) -> bool:
-    """Return whether the hook touches the state at all. Without a sample, the state itself is a placeholder."""
-    return _has_step(definition, version, sample=None)
-
-
-def _has_unused_step(definition: ActorDefinition) -> bool:
-    return _has_step(definition, definition.version) and not _has_step(definition, definition.version + 1)
-
-
-def _changes(old: ActorSchema, new: ActorSchema) -> list[Finding]:
-    return compare_types(old, new, old["state"], new["state"], "state")
-
-
 def _renames(history: History, version: int, schema: ActorSchema) -> list[Finding]:
     schemas = (one.schema for one in history.entries if one.schema["version"] == version)
-    return [one for old in schemas for one in _changes(old, schema) if one.verdict is Verdict.ERROR and one.target]
+    return [one for old in schemas for one in state_changes(old, schema) if one.verdict is Verdict.ERROR and one.target]
 
 
 def _unambiguous(renames: list[Finding]) -> list[Finding]:
@@ -197,99 +181,37 @@ def _unambiguous(renames: list[Finding]) -> list[Finding]:
     ]
 
 
-def _last_schema(history: History, version: int) -> ActorSchema | None:
-    schemas = [*(one.schema for one in history.entries), history.previous]
-    return next((one for one in reversed(schemas) if one is not None and one["version"] == version), None)
-
-
-def _first_hook_changes(history: History, version: int) -> list[Finding] | None:
-    """Return the changes from a version to the next, or None unless the next was the first one with a hook."""
-    hooked = [one.schema for one in history.entries if one.schema["version"] > 1 and "hook" not in one.schema]
-    first = min(hooked, key=lambda one: one["version"], default=None)
-    if first is None or first["version"] != version + 1:
-        return None
-    return _changes(_last_schema(history, version) or first, first)
-
-
-def _retypings(changes: Iterable[Finding]) -> list[Finding]:
-    """Drop the changes for which a hook may only have filled in defaults."""
-    return [one for one in changes if one.rule not in ("added", "removed")]
-
-
-def _is_suggested(history: History, version: int, schema: ActorSchema) -> bool:
-    """Return whether the schemas suggest a step that is not recorded, as none is under 0.4.0."""
-    changes = _first_hook_changes(history, version)
-    if changes is None:
-        return False
-    previous = history.previous or schema
-    is_retyped = bool(_retypings(changes))
-    if "hook" in schema:  # the mark of a class without one
-        return "hook" not in previous or is_retyped or not changes
-    is_raised = schema["version"] > previous["version"]
-    return schema["version"] > version + 1 and (is_retyped or (is_raised and not changes))
-
-
 def _first_step(history: History, definition: ActorDefinition, version: int, schema: ActorSchema) -> UpgradeStep:
     """Return what the schemas show of a step that is not recorded, or was rolled back."""
-    own = _last_schema(history, version)
+    own = history.last_schema(version)
     sample = None if own is None else sample_of(own)
     is_new = (history.previous or schema)["version"] <= version
-    latest = _changes(own, schema) if own is not None and is_new else []
+    latest = state_changes(own, schema) if own is not None and is_new else []
     renamed = {one.path for one in _renames(history, version, schema) if one in latest}
     step = history.steps.get(version, UpgradeStep())._replace(sample=sample, suspects=tuple(sorted(renamed)))
     if definition.is_strict:
         return step._replace(converts=step.converts or (WHOLE,))
     if step.converts:
         # The class that was rolled back has returned. Its step exists, and need not convert what it never did.
-        has_returned = history.has(schema) and _has_step(definition, version, sample)
+        has_returned = history.has(schema) and has_step(definition, version, sample)
         return step._replace(converts=()) if has_returned else step
     is_misnumbered = (
         is_new
         and version + 1 == definition.version
-        and _has_unused_step(definition)
+        and has_unused_step(definition)
         and effect_of(definition, definition.version, sample).needed
     )
-    if is_misnumbered or (version not in history.steps and _is_suggested(history, version, schema)):
+    if is_misnumbered or (version not in history.steps and is_suggested(history, version, schema)):
         return step._replace(converts=(WHOLE,), is_certain=False)
     return step
-
-
-def _is_unfounded_in_record(history: History, definition: ActorDefinition, version: int) -> bool:
-    """Return whether a step that 0.5.0 has recorded may be its guess, and nothing else speaks for a refusal."""
-    changes = _first_hook_changes(history, version)
-    if changes is None or all(one.schema["version"] <= version + 1 for one in history.entries):
-        return False  # 0.5.0 has guessed only the first step, and only for a later version
-    if _may_have_step(definition, version):
-        return True
-    # The step never existed, or it is deleted. Keep the refusal if that could turn cents into euros: a step for a
-    # float is recorded with its path, and an unreadable value fails by itself, but Decimal() leaves an opaque step.
-    retypings = _retypings(changes)
-    return bool(retypings) and all(one.verdict is Verdict.FAILURE or one.wider == "float" for one in retypings)
-
-
-def _is_unfounded(
-    history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: UpgradeStep
-) -> bool:
-    """Return whether a step that the probe does not see is only a guess, which must not fail a record."""
-    if step.is_certain or not step.converts or definition.is_strict or not definition.has_hook:
-        return False
-    if _has_step(definition, version, step.sample):
-        return False
-    running = (history.previous or schema)["version"]
-    if not history.steps.get(version, UpgradeStep()).converts:  # the guess is that of _first_step
-        is_new_version = schema["version"] > running and not history.has(schema)
-        return not is_new_version or _may_have_step(definition, version)
-    if running <= version:  # it was rolled back
-        return history.has(schema) and _may_have_step(definition, version)
-    return _is_unfounded_in_record(history, definition, version)
 
 
 def _may_have_steps(history: History, definition: ActorDefinition, version: int, sample: Any) -> bool:
     """Return whether the hook may have all steps from a version to the next one that was deployed."""
     later = [one.schema["version"] for one in history.entries if one.schema["version"] > version]
     skipped = range(version + 1, min([definition.version, *later]))
-    has_first = _has_step(definition, version, sample) if definition.is_strict else _may_have_step(definition, version)
-    return has_first and all(_may_have_step(definition, one) for one in skipped)
+    has_first = has_step(definition, version, sample) if definition.is_strict else may_have_step(definition, version)
+    return has_first and all(may_have_step(definition, one) for one in skipped)
 
 
 def _gap(
@@ -321,7 +243,7 @@ def review_steps(history: History, definition: ActorDefinition, schema: ActorSch
             continue
         is_known = version in steps and (history.previous or schema)["version"] > version
         step = steps[version] if is_known else _first_step(history, definition, version, schema)
-        if _is_unfounded(history, definition, schema, version, step):
+        if is_unfounded(history, definition, schema, version, step):
             step = step._replace(converts=())
             if any(one["version"] <= version for one in history.stored):
                 example = f"the values of version {version} are read as the hook returns them"
@@ -377,7 +299,7 @@ def hook_failures(history: History, definition: ActorDefinition, schema: ActorSc
                     for _, value in values
                     if not isinstance(value, str | int | float | tuple | None)
                 ]
-            for one in _changes(old, schema):
+            for one in state_changes(old, schema):
                 if one.verdict is Verdict.FAILURE and not isinstance(after, Exception):
                     is_shown = isinstance(result, Mismatch) and _names(result.path)[:2] == _names(one.path)[:2]
                     is_used = one.path in effect_of(definition, version, sample).paths  # perhaps only for some values
@@ -412,10 +334,10 @@ def hook_leftovers(history: History, definition: ActorDefinition, schema: ActorS
 def hook_warnings(history: History, definition: ActorDefinition) -> list[Finding]:
     """Return a finding for a step that can never run, and for a new version without a step."""
     found, version = [], definition.version
-    if definition.has_hook and (version == 1 or _has_unused_step(definition)):
+    if definition.has_hook and (version == 1 or has_unused_step(definition)):
         found.append(Finding("unused", "state", f"it is called only for versions below {version}"))
     if (previous := history.previous) is not None:
         for one in range(previous["version"], version)[:MAX_SCHEMAS]:
-            if not _has_step(definition, one, sample_of(previous) if one == previous["version"] else None):
+            if not has_step(definition, one, sample_of(previous) if one == previous["version"] else None):
                 return [*found, Finding("unconverted", "state", f"the values of version {one} are read as they are")]
     return found

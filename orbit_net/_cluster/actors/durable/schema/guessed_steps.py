@@ -1,0 +1,92 @@
+"""Guesses the upgrade steps that a schema history does not record, and discards wrong guesses. No I/O.
+
+:mod:`.upgrade_steps` notices a lost conversion by comparing a class with the upgrade steps in the schema history. But
+release 0.4.0 records only schemas, and no upgrade steps. For such a history, a node guesses that the first version with
+an ``upgrade_state`` hook needed an upgrade step.
+
+For example, suppose version 1 had no hook and version 2 had one, both under 0.4.0. A later class that has no hook has
+then probably lost the conversion from version 1 to version 2.
+
+The guess may be wrong, because a class can have a hook that converts nothing. So if probing the hook does not show the
+guessed upgrade step, the node normally just logs a warning. It rejects the old records in only three cases:
+
+- The class sets ``strict_upgrades``.
+- The class has no hook any more.
+- The class has a new version, and its hook returns the state of the guessed version without touching it.
+
+Release 0.5.0 makes the same guess, but records it as if it had seen the upgrade step. So a node also checks whether an
+upgrade step that 0.5.0 has recorded may be a guess.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.actors.durable.schema.history import UpgradeStep
+from orbit_net._cluster.actors.durable.schema.rules import Verdict, state_changes
+from orbit_net._cluster.actors.durable.schema.step_probe import has_step, may_have_step
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit_net._cluster.actors.durable.definition import ActorDefinition
+    from orbit_net._cluster.actors.durable.schema.history import History
+    from orbit_net._cluster.actors.durable.schema.rules import Finding
+    from orbit_net._cluster.actors.durable.schema.schemas import ActorSchema
+
+
+def _first_hook_changes(history: History, version: int) -> list[Finding] | None:
+    """Return the changes from a version to the next, or None unless the next was the first one with a hook."""
+    hooked = [one.schema for one in history.entries if one.schema["version"] > 1 and "hook" not in one.schema]
+    first = min(hooked, key=lambda one: one["version"], default=None)
+    if first is None or first["version"] != version + 1:
+        return None
+    return state_changes(history.last_schema(version) or first, first)
+
+
+def _retypings(changes: Iterable[Finding]) -> list[Finding]:
+    """Drop the changes for which a hook may only have filled in defaults."""
+    return [one for one in changes if one.rule not in ("added", "removed")]
+
+
+def is_suggested(history: History, version: int, schema: ActorSchema) -> bool:
+    """Return whether the schemas suggest a step that is not recorded, as none is under 0.4.0."""
+    changes = _first_hook_changes(history, version)
+    if changes is None:
+        return False
+    previous = history.previous or schema
+    is_retyped = bool(_retypings(changes))
+    if "hook" in schema:  # the mark of a class without one
+        return "hook" not in previous or is_retyped or not changes
+    is_raised = schema["version"] > previous["version"]
+    return schema["version"] > version + 1 and (is_retyped or (is_raised and not changes))
+
+
+def _is_unfounded_in_record(history: History, definition: ActorDefinition, version: int) -> bool:
+    """Return whether a step that 0.5.0 has recorded may be its guess, and nothing else speaks for a refusal."""
+    changes = _first_hook_changes(history, version)
+    if changes is None or all(one.schema["version"] <= version + 1 for one in history.entries):
+        return False  # 0.5.0 has guessed only the first step, and only for a later version
+    if may_have_step(definition, version):
+        return True
+    # The step never existed, or it is deleted. Keep the refusal if that could turn cents into euros: a step for a
+    # float is recorded with its path, and an unreadable value fails by itself, but Decimal() leaves an opaque step.
+    retypings = _retypings(changes)
+    return bool(retypings) and all(one.verdict is Verdict.FAILURE or one.wider == "float" for one in retypings)
+
+
+def is_unfounded(
+    history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: UpgradeStep
+) -> bool:
+    """Return whether a step that the probe does not see is only a guess, which must not fail a record."""
+    if step.is_certain or not step.converts or definition.is_strict or not definition.has_hook:
+        return False
+    if has_step(definition, version, step.sample):
+        return False
+    running = (history.previous or schema)["version"]
+    if not history.steps.get(version, UpgradeStep()).converts:  # the guess is new, and not recorded yet
+        is_new_version = schema["version"] > running and not history.has(schema)
+        return not is_new_version or may_have_step(definition, version)
+    if running <= version:  # it was rolled back
+        return history.has(schema) and may_have_step(definition, version)
+    return _is_unfounded_in_record(history, definition, version)
