@@ -5,7 +5,9 @@ module that has it. ``data/pickles-COMMIT.txt`` has an expression and its pickle
 """
 
 import base64
+import dataclasses
 import inspect
+import json
 import pickle
 import re
 import subprocess
@@ -26,7 +28,7 @@ from orbit_net.actors import Actor, ActorServer
 from orbit_net.client import Channel
 from orbit_net.server import Server
 from support.api_check import read_lines
-from support.releases import COMMITS, check_out
+from support.releases import COMMITS, check_out, run_on
 
 HERE = Path(__file__).parent
 pytestmark = pytest.mark.once
@@ -97,6 +99,24 @@ def test_pickles_of_an_earlier_release_load(release):
         # The later sets have a function, and settings whose default sizes are of a private class.
         if release == "3c412de" and (not isinstance(loaded, type) or is_value(loaded)):
             assert b"orbit_net._" not in pickle.dumps(loaded), expression
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.parametrize("release", COMMITS)
+def test_pickled_values_of_an_earlier_release_land_in_their_own_fields(release, tmp_path):
+    """A frozen dataclass with slots is pickled as a list. So a new field must come after the older arguments."""
+    tree = check_out(COMMITS[release], tmp_path)
+    classes = json.loads(run_on(tree, "pickled_fields", json.dumps(list(public()))))
+    assert "orbit_net.client:ChannelSettings" in classes
+    for path, old_names in classes.items():
+        module, _, name = path.partition(":")
+        cls = getattr(import_module(module), name)
+        loaded = object.__new__(cls)
+        loaded.__setstate__(old_names)  # the value of each field is its name
+        values = {field.name: getattr(loaded, field.name) for field in dataclasses.fields(cls)}
+        assert [values[one] for one in old_names] == old_names, path
+        assert dataclasses.MISSING not in values.values(), path
 
 
 @pytest.mark.slow

@@ -49,8 +49,8 @@ async def test_deadline_adds_few_function_calls_to_an_rpc():
         same = await functions(stub, timeout=30.0)
         other = await functions(stub, timeout=lambda number: 30 + number / 100)
     print(plain, same, other)
-    assert same - plain < 34
-    assert other - plain < 44
+    assert same - plain < 31
+    assert other - plain < 39
 
 
 @pytest.mark.slow
@@ -93,7 +93,7 @@ async def test_pass_through_interceptor_adds_few_function_calls_to_an_rpc():
         client = await functions(stub)
     print(plain, server, client)
     assert server - plain < 13  # the timers of 100 calls fire now and then
-    assert client - plain < 70
+    assert client - plain < 65
 
 
 @pytest.mark.parametrize("interceptors", [(), (passing,)])
