@@ -18,14 +18,16 @@ Cell = Callable[[Samples, str], str]
 _HEAD = """\
 # Benchmarks
 
-`make bench` generates this page, each section from one run, and keeps the samples in `docs/bench/samples.json`.
-The last full run: {date}, Linux on {machine}; {versions}.
+`make bench` generates this page, and keeps the samples in `docs/bench/samples.json`. Each section comes from one run.
+The last full run was on {date}, under Linux on {machine}, with {versions}.
 
-Unless a section says otherwise, client and server are separate processes on one machine, connected by loopback TCP. The
-machine's speed drifts, so the cases that a table compares are measured alternately. After a warm-up, each *repetition*
-runs every case for about {seconds:g} s (less for single messages, more for clusters). Each figure is the median of the
-repetitions. On another machine, even the ratios
-between cases can differ by much more than the confidence intervals shown here.
+Unless a section says otherwise, client and server are separate processes on one machine, connected by loopback TCP. On
+another machine, even the ratios between cases can differ by much more than the confidence intervals shown here.
+
+The machine's speed drifts, so the cases that a table compares are measured alternately. After a warm-up, each
+*repetition* runs every case for about {seconds:g} s (less for single messages, more for fan-out, server threads and
+most clusters). Each figure is the median of the repetitions. As an exception, the sections on overload, isolation and
+actors finish one row before they start the next.
 
 The tables use this notation:
 
@@ -52,8 +54,8 @@ AMD EPYC cores with CPython 3.11. `make bench` does not repeat these measurement
   prototype's call costs 1.04 times as much as grpcio's.
 - **Wide messages:** just listing the values of 200 fields in Python takes twice as long as encoding the message in C.
 
-One connection cannot reach 50,000 calls a second, because a single thread serves it on each side. Even the bare echo
-reaches only 28,000 to 38,000.
+The floor of a small call also limits the rate of one connection, because a single thread serves the connection on each
+side. Even the bare echo reaches only 28,000 to 38,000 calls a second, so 50,000 are out of reach.
 
 Higher rates need several processes. At about 100 µs for each small call, 100,000 calls a second need 10 to 12 [server
 processes](../grpc/workers.md), each with its own core and connection. The clients need about as many processes.
@@ -187,11 +189,14 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
           microseconds, up to three tags and two labels, and some fields unset.
         - A *vector* has 1,536 floats.
 
-        The client keeps 32 calls in flight for 1 or 20 rows, 8 calls for 100 rows and for vectors, and 2 calls for
-        1,000 rows. The exception is the column *one at a time*.
+        In the column *one at a time*, the client has one call in flight. In the other columns, it keeps 32 calls in
+        flight for 1 or 20 rows, 8 calls for 100 rows and for vectors, and 2 calls for 1,000 rows.
 
-        *orbit_net* uses its own generated messages, in pure Python. The other programs use protobuf in C. Of those,
-        *grpcio* makes its calls through `grpc.aio`, and `_pb2` through orbit_net's native API.""",
+        The table compares these programs:
+
+        - *orbit_net* uses its own generated messages, in pure Python.
+        - *grpcio* and *adapter* use protobuf in C, and make their calls through `grpc.aio`.
+        - `_pb2` also uses protobuf in C, but makes its calls through orbit_net's native API.""",
         {title: _relative(work) for work, title in _TYPICAL.items()}
         | _LARGE
         | {"100 varied rows": _relative("varied-100")},
@@ -272,7 +277,11 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         data. The relay models neither packet loss nor TCP slow start.
 
         - A *stream* carries 16 MB in 256 messages, *down* to the client or *up* to the server.
-        - A *warm* transfer is the second of two identical transfers on one connection.
+        - A *warm* transfer is the second of two identical transfers on one connection. The other transfers are the
+          first on a connection that is already open.
+        - The *16 replies* are requested concurrently.
+        - A *small call beside a stream* shares its connection with a stream down. The column shows the median latency
+          of such calls.
         - A percentage is the throughput from the request to the end of the transfer, as a share of the link's rate.
         - The *snapshot* column shows the time to add a Raft member, from connecting until the new member has
           restored the leader's snapshot.""",
@@ -313,26 +322,33 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "isolation": (
         "Isolation",
-        """This benchmark shows how much one abusive client harms a server and its other clients. The abusive client
-        sends the row's input in a loop to a new server with default settings. The *other client* starts a small
-        call every 20 ms, with a deadline of 1 s. Its median latency includes the calls that failed, each with the
-        time until it failed. A *stall* is a period in which the server's event loop ran no timer.
+        """This benchmark shows how much one abusive client harms a server and its other clients. For each row, the
+        abusive client sends one kind of input in a loop to a new server with default settings. The grpc.aio server uses
+        protobuf in C.
 
-        Each row is measured once, for 1.5 to 15 s. Within those bounds, the measurement lasts until one of the
-        abusive client's calls has ended. If that client's calls stay open, it lasts until the server's memory stops
-        growing.
+        The columns show the harm:
 
-        The inputs have these sizes:
+        - A *stall* is a period in which the server's event loop ran no timer.
+        - The *other client* starts a small call every 20 ms, with a deadline of 1 s. Its median latency includes the
+          calls that failed, each with the time until it failed.
 
-        - A compressed message has at most 17 kB, and expands to 4 MB. The JSON input is sent over Connect, to a
-          server with `web=True`.
+        Each row is measured once, for at least 1.5 s and at most 15 s. An input may need longer than 1.5 s to take
+        effect, so the measurement continues until one of the abusive client's calls has ended. For inputs whose calls
+        never end, it continues until the server's memory stops growing.
+
+        The server's address space (`RLIMIT_AS`) is limited to 1 GiB in the rows marked *1 GiB*. In the other rows, the
+        limit is 4 GiB, or a third of the RAM if that is less.
+
+        These are the inputs:
+
+        - A compressed message has at most 17 kB, and expands to 4 MB.
+        - *gzip of JSON* is sent over Connect, to a server with `web=True`.
+        - In *name that the error repeats*, the handler fails with a status message that quotes a compressed request.
         - In *many messages on a unary call*, the client sends 256 messages of 1 MiB.
+        - Each of the *open calls* sends a compressed message, which the handler keeps without ever responding.
         - In *flood of health checks*, the client keeps 800 checks in flight.
-        - In the rows marked *1 GiB*, the client opens 100 calls on each of 256 connections. The *open calls* send
-          compressed messages. Each of the *unfinished messages* stops after 3 of its 4 MB.
-
-        The mark *1 GiB* is the limit on the server's address space (`RLIMIT_AS`). In the other rows, that limit is
-        4 GiB, or a third of the RAM if that is less. The grpc.aio server uses protobuf in C.""",
+        - In the rows marked *1 GiB*, the client opens 100 calls on each of 256 connections.
+        - Each of the *unfinished messages* stops after 3 of its 4 MB.""",
         {
             "longest stall": _value("trial", ["stall_ms"], " ms"),
             "other client, median": _value("trial", ["median_ms"], " ms"),
@@ -343,8 +359,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "options": (
         "TLS, compression, pools and telemetry",
-        """orbit_net runs the echo benchmark on asyncio, with one option enabled in each row. The figures for traces
-        include the cost of creating the caller's span context.""",
+        """The table shows what each option costs, with one option enabled in each row. An orbit_net server echoes the
+        requests of an orbit_net client, both on asyncio. The figures for traces include the cost of creating the
+        caller's span context.""",
         {"100 bytes, 64 in flight": _relative("unary"), "10 kB of JSON, 16 in flight": _relative("text")},
     ),
     "gzip": (
@@ -406,9 +423,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "activation": (
         "An actor's first call",
-        """An actor's first call costs more than its second, because the first call also assigns the actor to a
-        node, which then claims it. A durable actor also loads its state in the first call, and saves its state in
-        both calls.
+        """An actor's first call costs more than its second. The first call also chooses a node for the actor, and
+        records that node in the directory. A durable actor also loads its state in the first call, and saves its
+        state in both calls.
 
         A cell such as "3× of 500 µs" means that the second call takes 500 µs, and the first call three times as
         much. These are CPU times, summed over three nodes that use the Raft directory.""",
@@ -420,8 +437,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         call. The nodes use the Raft directory, where one write takes four messages. Each figure is the median of a
         series of calls that a follower makes one after another.
 
-        In the last column, the actors are already active, and the other follower calls each of them for the first
-        time.""",
+        The last column shows the cost of finding an actor that is already active. One follower has activated the
+        actors, and the other follower then calls each of them for the first time.""",
         {
             "durable call": _value("durable", ["messages"], ""),
             "stateless first call": _value("first", ["messages"], ""),
