@@ -1,6 +1,6 @@
 """Overload control: when user code starts on a busy event loop, and which calls are shed.
 
-``docs/internals/overload.md`` has the rules, a picture of the queues, and the scenario behind each number.
+``docs/internals/overload.md`` has the rules, a picture of the queues, and the reason for each number.
 
 - ``start_queue``, ``limits`` and ``adaptive_limit`` decide. They do no I/O, and take the time as an argument.
 - ``pacer`` drives the start queue from the event loop, and ``work`` times the steps of one call.

@@ -11,22 +11,25 @@ The idea
 --------
 
 Infer the queue from latency, and then test the inference. The *baseline* is the latency of the fastest call, and any
-latency above it counts as time in the queue.
+latency above it counts as time in the queue. Calls that are far faster than the mean, such as cache hits, are ignored.
 
 1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. So a limit on
    concurrency starts only when four signs come together: no call is fast any more, some are slow, several have missed
    their deadlines, and concurrency has grown meanwhile. An outage, a long poll or a long tail of latencies does not
    show all four.
-2. **Rule out a jump.** If a backend suddenly slows, its first slow calls have had few others ahead of them, so no queue
-   explains their latency. That latency becomes the new baseline, and no limit starts.
-3. **Limit.** The limit starts at the concurrency at which calls last took about half as long as they do now. From there
-   it is adjusted like any :class:`RunningLimit`.
+2. **Rule out a jump.** A call in a queue is slow because many calls are ahead of it. If a call is much slower than the
+   number of running calls can explain, the backend itself has suddenly slowed. That call's latency becomes the new
+   baseline, and no limit starts.
+3. **Limit.** The first limit aims to halve the latency. The server looks up the last time that calls took about half as
+   long as now, and uses the concurrency of that time as the limit. From there the limit is adjusted like any
+   :class:`RunningLimit`.
 4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a
    quarter and latency has not halved, the backend itself has become slow. The limit ends, and that latency is the new
    baseline.
-5. **Try again.** Suppose that a limit has ended, and all calls keep timing out. If the backend now recovers, the server
-   cannot notice, because the backend's long queue still makes every call late. So after a while the server limits the
-   method again, provided that a limit has helped that method before.
+5. **Try again.** Suppose that the backend hangs, so that step 4 ends the limit. Without a limit, a long queue builds up
+   at the backend. When the backend recovers, that queue still makes every call late, so the server sees no change, and
+   step 1 does not start a new limit. So if calls keep timing out for four timeouts, the server tries a limit again,
+   provided that a limit has helped that method before.
 
 An example
 ----------
@@ -37,10 +40,10 @@ second, with a timeout of 1 s::
     t = 0.1    The first call ends. The baseline is 0.1 s.
     t = 1      Calls take 0.55 s, halfway from the baseline to the timeout. From here on they count as slow.
     t = 1.9    Four calls have timed out, and the fourth had started as one of 100. Calls that took about
-               half as long had started as one of 51, so the limit starts at 51.
+               half as long had started as one of about 50, so the limit starts there.
     later      The limit moves between about 20 and 65. Half of the calls are rejected, and the rest are in time.
 
-``docs/internals/overload.md`` has the scenario behind each number.
+``docs/internals/overload.md`` has the reason for each number.
 """
 
 from __future__ import annotations

@@ -3,12 +3,14 @@
     if pacer.is_open() or (ticket := await pacer.wait(name, arrived, timeout)):
         await Work(method(), pacer, name)
 
-While the loop is busy, a callback runs once in each of its passes. The callback renews the *allowance* (the time that
-starting calls may use), and wakes the next batch of waiting tasks. It stops once the allowance is full and no work
-waits, so an idle loop has no task, timer or callback.
+While the loop is busy, a callback runs once in each of its passes. The callback adds to the *allowance* (the time that
+starting calls may use). If there is allowance, it wakes the next batch of waiting tasks. The callback stops running
+once no work waits, the allowance is full, and handlers have used little of the last pass. So an idle loop has no task,
+timer or callback.
 
 The callback also stops if all waiting calls are held back by :mod:`.spacing`, which lets them start only at a later
-time. A task then sleeps until the first of them may start.
+time. A task then sleeps until the first of those calls may start, and restarts the callback. The task sleeps for at
+most 10 ms, because a running call that ends can let the waiting calls start earlier.
 
 The pacer uses two clocks. Every point in time comes from the loop's clock, as deadlines do. The durations of steps and
 passes come from a separate *stopwatch*, because some loops update their clock just once per pass.

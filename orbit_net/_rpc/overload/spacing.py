@@ -35,15 +35,16 @@ The cost
 
 Spacing is the only rule under which a call waits although the loop may be idle, and the only one that predicts a call's
 cost from earlier calls. If the prediction is right, the wait costs little: the call would have waited for the other
-calls' computation anyway. If the prediction is wrong, four bounds limit the harm:
+calls' computation anyway. If the prediction is wrong, five bounds limit the harm:
 
 - Only calls of the same method wait, and spacing rejects none of them.
-- Only a call's first computing step counts. So a long computation that yields regularly books just one of its slices.
-- A call that ends without computing returns its booking, and lowers the predicted cost. A single expensive call does
-  not raise the predicted cost.
-- Spacing holds calls back for longer than 0.25 s only if the method's calls really compute, and keep the loop about
-  half busy. So spacing soon stops delaying calls that only wait, such as long polls, or calls to a backend that has
-  stopped responding.
+- The predicted cost covers only the first step in which a call computes after an await. So a method that computes for
+  long, but yields regularly, books only the time up to its first yield.
+- The prediction leaves out the most expensive of the recent calls, so one unusually slow call does not space the
+  others.
+- A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
+- Spacing stops after 0.25 s, unless the method's calls really compute, and keep the loop about half busy. So spacing
+  soon stops delaying calls that only wait, such as long polls, or calls to a backend that has stopped responding.
 """
 
 from __future__ import annotations

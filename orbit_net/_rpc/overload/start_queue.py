@@ -10,8 +10,9 @@ takes several passes, so long passes delay them all. If 100 handlers of 20 ms st
 The idea
 --------
 
-Starting calls spend an *allowance* of time, which each pass of the loop renews. A call that finds the allowance used up
-takes a :class:`Ticket` and waits. When there is allowance again, the queue releases a batch of tickets: a *round*.
+The queue keeps an *allowance*: the time that may still go to starting calls. Each call that starts spends some of the
+allowance, and each pass of the loop adds to it. A call that finds the allowance used up takes a :class:`Ticket` and
+waits. When there is allowance again, the queue releases a batch of tickets: a *round*.
 
 Only passes renew the allowance, never a timer. An idle loop runs its passes quickly, so a call does not wait for the
 allowance while the loop has nothing to do. And calls still start if the clock is frozen, as in some tests.
@@ -26,7 +27,7 @@ An example
 The 100 calls of 20 ms arrive together at an idle loop, whose allowance is 10 ms.
 
 1. The first call starts, and leaves an allowance of -10 ms. The other 99 take tickets.
-2. Each pass earns 2 ms. After six passes the allowance is 2 ms, and a round starts the second call.
+2. Each pass adds 2 ms to the allowance. After six passes the allowance is 2 ms, and a round starts the second call.
 3. That call leaves -18 ms, so the third call starts ten passes later, and so on.
 
 The passes between two calls are nearly empty, and take microseconds. So the batch still takes about 2 s, but a ping
@@ -42,7 +43,7 @@ delay:
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.
 
 So queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue. ``docs/internals/overload.md``
-has the scenario behind each number.
+has the reason for each number.
 """
 
 from __future__ import annotations

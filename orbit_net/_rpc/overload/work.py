@@ -19,8 +19,9 @@ The idea
   ``lag``. If calls miss their deadlines because of their lag, a :class:`RunningLimit` starts to limit how many of them
   run concurrently.
 
-The start queue delays only the first step. Later steps run when the event loop schedules them. Delaying those would
-change which of a handler's own timeouts fire, and would make the handler hold its locks for longer.
+The start queue normally delays only the first step. Later steps run when the event loop schedules them. Delaying those
+would change which of a handler's own timeouts fire, and would make the handler hold its locks for longer.
+``docs/internals/overload.md`` lists the exceptions.
 
 An example
 ----------

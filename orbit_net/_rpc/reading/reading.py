@@ -21,7 +21,7 @@ Examples
 Message                 What happens
 ======================  ==========================================================================================
 1,000 rows              the attempt succeeds: no thread, and no await
-4 MB of bytes           the same
+4 MB of bytes           the attempt succeeds too, because one large field is little work
 4 MB of rows            the attempt stops after 0.5 ms; the message waits for its turn; about 200 slices follow
 4 MB of rows, gzip      it waits for its turn; 8 slices decompress it; the attempt and the slices use the same turn
 a class with a hook     the attempt continues to the end, because the program's code must run once, and on the loop

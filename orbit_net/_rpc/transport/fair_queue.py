@@ -21,7 +21,8 @@ happens to a later piece depends on when it comes:
 
 - Within the window, it runs. Its only cost is reading the stopwatch.
 - After the window and in a later pass, it opens a new window and runs.
-- After the window but still in the same pass, it waits, unless it is small (see ``_GRACE`` and ``_SPARE``).
+- After the window but still in the same pass, it waits. There are two exceptions: small pieces run for another 40 ms
+  (``_GRACE``), and another 4 KiB of input run however late they come (``_SPARE``).
 
 The queue therefore costs little. A loop with short passes runs one extra callback per window, and an idle loop runs
 none. No piece waits for a timer, so input is processed even if the clock is frozen.
@@ -30,11 +31,16 @@ Waiting pieces run in batches, called *rounds*. A pass has at most one round, an
 call needs several passes to finish, and would be slow if each of those passes had a long round. So after a long round,
 the next few passes have no round.
 
-Rounds take the pieces in the order of weighted fair queueing. Each piece gets a *tag*, which is its position in the
-order. The tag is a starting point that all connections share, plus the bytes that wait ahead of the piece on its own
-connection, plus the piece's own size. The lowest tag goes first. So a small piece overtakes large ones, and a
-connection's backlog delays mostly that connection. Tags count bytes and not time, because the time of a piece is not
-known before it has run, and the queue does not see when the piece ends.
+Rounds take the pieces in the order of weighted fair queueing. Each piece gets a number, its *tag*, and the lowest tag
+goes first. If a connection already has pieces waiting, a new piece's tag is normally the tag of the last of them plus
+the new piece's size in bytes. So a connection's backlog delays mostly that connection.
+
+If a connection has no pieces waiting, the tag is the queue's virtual time plus the piece's size. So a small piece
+overtakes large ones. The virtual time is a count of bytes that advances as pieces run, so new pieces cannot overtake an
+old one for ever.
+
+Tags count bytes and not seconds, because the duration of a piece is not known before it has run, and the queue does not
+see when the piece ends.
 
 An example
 ----------
