@@ -1,5 +1,5 @@
 """The gRPC runtime: HTTP/2, transport, codec, client, server and the standard services.
 
-A single module at this level holds one mechanism that both the client and the server need, such as deadlines,
+Each module directly in this package holds one mechanism that both the client and the server need, such as deadlines,
 cancellation or the hooks of interceptors.
 """

@@ -1,4 +1,8 @@
-"""Bounds the time for which a task that handles messages without waiting keeps the event loop."""
+"""Limits how long a task may handle messages without yielding to the event loop.
+
+A task whose next message is always ready never has to wait, so it would keep all other tasks from running. Such a task
+yields after 10 ms or 64 messages, whichever comes first.
+"""
 
 from __future__ import annotations
 

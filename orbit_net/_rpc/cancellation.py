@@ -1,7 +1,7 @@
 """Cancels a user's coroutine as asyncio programs expect: once, so that its cleanup can await.
 
-This text speaks of a server's handler. The same class cancels a server's background tasks, and a client's iterator of
-request messages.
+This text describes the cancellation of a server's handler. :class:`Cancellation` cancels a server's background tasks,
+and a client's iterator of request messages, in the same way. It is used only on asyncio.
 
 The problem
 -----------
@@ -36,33 +36,37 @@ coroutine. It thus runs before and after each *step*, which is the handler's cod
 States
 ------
 
+A cancellation is in one of four states. The state is not stored as such, but follows from the values in this table:
+
 ========= =========================================== ============== ===================== ================
 State     Meaning                                     ``_delivered`` ``_is_first_step``    ``inner.shield``
 ========= =========================================== ============== ===================== ================
-pending   anyio cannot cancel the handler yet         false          until it has resumed  off, see below
+pending   anyio cannot cancel the handler yet         false          true until it resumes off, see below
 requested anyio has called ``Task.cancel()``          true           true                  on
 delivered the handler has its exception; cleanup runs true           false                 on
 expired   the cleanup has taken too long              true           false                 irrelevant
 ========= =========================================== ============== ===================== ================
 
-``_delivered`` means that nothing remains to be done to deliver the exception, so it is already true in *requested*.
+``_delivered`` is already true in *requested*, although the handler does not have its exception yet. The flag means only
+that this class has nothing more to do for the delivery: asyncio raises the exception when the task next runs.
 
-In *pending*, the shield is off, with one exception. If one of the handler's own scopes was cancelled just before the
-call was, that scope must get to catch its own exception. The shield is then raised for one step.
+In *pending*, ``inner`` is not a shield, with one exception. Suppose that one of the handler's own scopes, such as a
+timeout, was cancelled just before the call was. That scope must catch its own CancelledError, but anyio lets it do so
+only while a shield hides the cancelled ``outer``. So ``inner`` becomes a shield for that one step.
 
 The transitions between the states are:
 
-========= ================================================================= ==========
-From      Event                                                             To
-========= ================================================================= ==========
-(start)   the handler waits, outside any shield of its own                  requested
-(start)   it is in a shield of its own, or is about to resume anyway        pending
-requested the task throws the CancelledError                                delivered
-pending   the handler awaits outside its own shields: ``Task.cancel()``     delivered
-pending   it awaits inside a shield or a cancelled scope of its own         pending
-pending   the task throws a CancelledError that names ``outer``             delivered
-any       the cleanup timeout                                               expired
-========= ================================================================= ==========
+========= ========================================================================= ==========
+From      Event                                                                     To
+========= ========================================================================= ==========
+(start)   the handler is waiting, outside any shield of its own                     requested
+(start)   the handler is in a shield of its own, or is about to resume anyway       pending
+requested the task throws the CancelledError into the handler                       delivered
+pending   the handler awaits outside its own shields, so we call ``Task.cancel()``  delivered
+pending   the handler awaits inside a shield or a cancelled scope of its own        pending
+pending   the task throws a CancelledError that anyio has raised for ``outer``      delivered
+any       the time allowed for the cleanup ends                                     expired
+========= ========================================================================= ==========
 
 An example
 ----------
@@ -76,15 +80,19 @@ The client cancels while this handler waits for ``commit``::
     finally:
         await release()       # 3
 
-At 1, ``outer.cancel()`` has no effect because of the handler's shield: the state is *pending*. The commit finishes, and
-the next step ends at 2. There ``outer`` is visible and no other scope is cancelled, so the shield goes up and
-``Task.cancel()`` is called: *delivered*. The await at 2 raises, and the one at 3 runs to its end behind the shield.
+1. The handler's own shield keeps ``outer.cancel()`` from having any effect. The state is *pending*, and the commit
+   finishes.
+2. The handler has now left its shield, and none of its own scopes is cancelled. So :class:`Cancellation` makes
+   ``inner`` a shield and calls ``Task.cancel()``. The state is *delivered*, and this await raises CancelledError.
+3. This await runs to its end, because ``inner`` shields it from ``outer``.
 
 One dependence on anyio's internals
 -----------------------------------
 
-A CancelledError does not carry its scope, except in its text: "Cancelled via cancel scope" and the scope's address.
-``throw`` searches for that address. ``tests/support/tricks.py`` lists this, and a test fails if the text changes.
+:meth:`Cancellation.throw` must recognise a CancelledError that anyio has raised for ``outer``. The exception identifies
+its scope only in its text, which is "Cancelled via cancel scope" and the scope's address. So the method searches that
+text for the address of ``outer``. ``tests/support/tricks.py`` lists this dependence, and a test fails if anyio changes
+the text.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Propagates a server call's deadline to the calls that its handler makes.
 
-This module also has a wrapper that runs callbacks whenever a coroutine resumes and suspends.
+This module also has :func:`in_steps`, a wrapper that runs a callback whenever a coroutine resumes, and another whenever
+it suspends. Calls use the wrapper to combine the frames that are queued between two awaits into one write.
 """
 
 from __future__ import annotations

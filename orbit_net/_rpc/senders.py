@@ -1,4 +1,4 @@
-"""Backpressure on the tasks that send on one call, for clients and servers."""
+"""Backpressure for a client or server call: queues the tasks that wait to send while the stream's queue is full."""
 
 from __future__ import annotations
 

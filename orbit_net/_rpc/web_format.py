@@ -1,4 +1,6 @@
-"""The parts of gRPC-Web and Connect that the client and the server share. Envelopes are those of gRPC.
+"""The parts of gRPC-Web and Connect that the client and the server share.
+
+Both protocols wrap a streamed message in an *envelope*, which has the format of gRPC's length-prefixed message.
 
 Sources: gRPC's PROTOCOL-WEB, and the Connect protocol reference.
 """

@@ -3,11 +3,12 @@
 :func:`install` replaces three methods of the stub base class of betterproto2 and betterproto 2.0.0b7. Each original
 method has a fault:
 
-- Bidirectional streaming sends from ``asyncio.ensure_future``, which hangs on trio and loses the iterator's exceptions
-  on asyncio. The replacement sends from the channel's task group.
-- Client streaming exhausts the iterator before it reads the response, and so misses an early error.
-- Server streaming nests a generator that is not closed when the caller stops early, so the call would be cancelled only
-  by the garbage collector.
+- The method for bidirectional streaming sends from ``asyncio.ensure_future``. That hangs on trio, and on asyncio it
+  loses the exceptions of the request iterator. The replacement sends from the channel's task group.
+- The method for client streaming exhausts the request iterator before it reads the response, and so misses an early
+  error from the server.
+- The method for server streaming keeps the call inside an async generator. Nothing closes that generator when the
+  caller stops reading early, so the call would be cancelled only by the garbage collector.
 
 Stubs on other libraries' channels keep the original behavior. Forks and vendored copies are not patched, since they may
 have changed these methods. See :mod:`orbit_net._rpc.client.betterproto_forks`.

@@ -4,13 +4,16 @@ Such a stub sends its requests from ``asyncio.ensure_future(self._send_messages(
 replies. On trio, the new task belongs to an asyncio loop that is not running. No request is sent, and the call would
 wait until its deadline.
 
-The stub's class is not patched, since a fork may have changed it. Instead, such a call is detected by looking for the
-sending task. The stub does not yield between creating that task and starting to iterate over the replies, and it
-cancels the task if the iteration fails. So if a sending task that has neither started nor been cancelled exists when a
-call's iteration starts, the task must belong to that call.
+The stub's class is not patched, since a fork may have changed it. Instead, when the iteration over a call's replies
+starts, this module looks for a sending task that has neither started nor been cancelled. If it finds one, the call
+fails with :class:`ConfigurationError`.
 
-The task is recognised by the name ``_send_messages``. If a fork has renamed that method, its calls are not detected,
-but the program still gets a warning when a channel opens.
+The task that is found cannot belong to another call. The stub does not yield between creating the task and starting to
+iterate, so no other call can run in between. And the task of an earlier call has been cancelled, because the stub
+cancels its task when the iteration fails.
+
+The task is recognised by the name ``_send_messages``. If a fork has renamed that method, its calls are not detected.
+The program still gets a warning, because opening a channel on trio logs one for each imported fork.
 """
 
 from __future__ import annotations

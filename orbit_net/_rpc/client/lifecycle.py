@@ -6,9 +6,10 @@
      ▲          │          │                                          ▲
      └─ BACKOFF ◀──────────┘        any of these four ──▶ FAILED ─────┘
 
-:class:`~orbit_net.client.ClientStream` encodes and decodes messages on top of a :class:`Call`. It reads the call's
-fields, and changes its state only through methods. The only fields that it sets directly are ``owned`` and
-``finalizer``, which determine what closes the call.
+This module's :class:`Call` holds the state. The application uses a :class:`~orbit_net.client.ClientStream`, which
+encodes and decodes messages on top of a ``Call``. ``ClientStream`` reads the fields of the ``Call``, but changes them
+only through methods. There are two exceptions: it assigns ``owned`` and ``finalizer`` directly. Those two fields
+determine what closes the call.
 
 Leaving a call before its status
 --------------------------------
@@ -25,20 +26,21 @@ The first program needs the server to finish, and must learn of an error: cancel
 is done with the call: waiting could take for ever, since the replies may never end.
 
 :meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting. The
-first row that applies decides:
+first row of this table that applies decides. All rows but the last two apply only if the program has ended its request.
+"Read" refers to replies that the program has read after it ended the request.
 
-=================================================== ================== ===========================================
-When the block is left                              Rule               The exit
-=================================================== ================== ===========================================
-the request has ended, and the response is unary    ``_WAIT``          waits for the status
-grpclib adapter: the same, bidirectional            ``_WAIT``          waits, as grpclib does
-grpclib adapter: the same, server streaming         ``_WAIT_BOUNDED``  waits up to 30 s
-bidirectional, nothing read since the request ended ``_WAIT``          waits: only the status can be wanted
-bidirectional, read since by ``recv_message``       ``_AFTER_RECEIVE`` waits up to 30 s, but 2 s after a new reply
-bidirectional, read since by ``async for``          ``_AFTER_BREAK``   the same, but 0.1 s after a new reply
-the status has arrived, and no reply is unread      ``_WAIT``          raises it, unless it is OK
-otherwise                                           None               cancels the call
-=================================================== ================== ===========================================
+======================================== ================== ======================================================
+When the block is left                   Rule               The exit
+======================================== ================== ======================================================
+the response is unary                    ``_WAIT``          waits for the status
+bidirectional, with the grpclib adapter  ``_WAIT``          waits for the status, as grpclib does
+server streaming, with that adapter      ``_WAIT_BOUNDED``  waits up to 30 s
+bidirectional, nothing read              ``_WAIT``          waits, since the program can only want the status
+bidirectional, read by ``recv_message``  ``_AFTER_RECEIVE`` waits up to 30 s, but only 2 s after a further reply
+bidirectional, read by ``async for``     ``_AFTER_BREAK``   waits up to 30 s, but only 0.1 s after a further reply
+the status has arrived, no reply unread  ``_WAIT``          raises the status as an error, unless it is OK
+otherwise                                None               cancels the call
+======================================== ================== ======================================================
 
 If the call has a deadline, the exit waits until that deadline instead of 30 s.
 

@@ -1,4 +1,6 @@
-"""Parses the gRPC status from a response's headers and trailers, and caches it with the decoded headers.
+"""Parses the gRPC status from a response's headers and trailers.
+
+The result is cached on the decoded header block, so a block that the server repeats is parsed only once.
 
 Source: PROTOCOL-HTTP2 "Responses", *http-grpc-status-mapping*.
 """

@@ -5,13 +5,14 @@
     IDLE ──call──▶ CONNECTING ──SETTINGS──▶ READY ──GOAWAY, loss──▶ IDLE
                        └──failure──▶ TRANSIENT_FAILURE ──backoff ends──▶ IDLE, or CONNECTING if calls wait
 
-After GOAWAY a new connection may open immediately, while the old one finishes its calls. If the endpoint has several
-addresses, connection attempts to them are raced (:mod:`orbit_net._rpc.client.dialer`).
+After GOAWAY a new connection may open immediately, while the old one finishes its calls.
 
-If calls have to queue although the subchannel is READY, it opens further connections to the same address, one at a time
-and up to a maximum number (gRFC A105). A failure of such a connection does not change the subchannel's state. Each call
-takes the oldest connection that has a free stream. So when the load falls, the newer connections become idle, and the
-idle timeout closes them.
+If the endpoint has several addresses, connection attempts to them are raced (:mod:`orbit_net._rpc.client.dialer`).
+
+If calls have to queue although the subchannel is READY, it opens further connections to the same address (gRFC A105).
+It opens them one at a time, up to a configured maximum, which is by default only one connection. A failure of a further
+connection does not change the subchannel's state. Each call takes the oldest connection that has a free stream. So when
+the load falls, the newer connections become idle, and the idle timeout closes them.
 """
 
 from __future__ import annotations

@@ -5,9 +5,13 @@ oneof, and checks few types and ranges. Programs may rely on that leniency. So w
 message, the message's own class serializes it instead. Classes that orbit_net has generated get no such fallback, and
 valid messages never need it.
 
-The fallback for JSON has an extra step: this module first serializes the message and parses it back, and only then
-calls the library's JSON conversion. Converting the original message could give a different or invalid value. For
-example, ``None`` in an int64 field would become ``"None"``.
+JSON has two fallbacks:
+
+- If a compiled JSON writer rejects a message, the message's own class serializes it to bytes. Those bytes are parsed,
+  and the compiled writer converts the result.
+- If a class cannot be compiled at all, the library's own JSON conversion is used. Here too the message is first
+  serialized and parsed back. Converting the original message could give a different or invalid value. For example,
+  ``None`` in an int64 field would become ``"None"``.
 """
 
 from __future__ import annotations

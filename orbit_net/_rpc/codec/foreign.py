@@ -1,4 +1,7 @@
-"""Names and JSON of the messages of Google's ``protobuf`` and Buf's ``protobuf-py``, without depending on either."""
+"""Finds the type names of messages from Google's ``protobuf`` and Buf's ``protobuf-py``, and converts them to JSON.
+
+orbit_net depends on neither library.
+"""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@ Work is counted in *units*. A unit is about one field, which takes a quarter of 
 The count has two uses. It estimates the size of the decoded message. And it measures work without a clock, so a caller
 can limit how long a decoder holds the event loop even in tests with virtual time.
 
-:mod:`orbit_net._rpc.reading` sets the meter, and only for large messages. Without a meter, every function here does
-nothing.
+:mod:`orbit_net._rpc.reading` sets the meter, and only for large messages. Without a meter, nothing is reported, but the
+limits on a message's elements and memory still apply.
 """
 
 from __future__ import annotations

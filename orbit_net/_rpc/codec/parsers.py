@@ -1,8 +1,13 @@
 """Reports the work of a message class's own parser to the decoding meter (:mod:`.meter`), before the parser runs.
 
-Other libraries' parsers do not count their work. For the parser of a known protobuf library, this module therefore
-reports an estimate, based on the message's size. For any other parser, it notifies the meter that the program's own
-code is about to run, since such code may need to run in the event loop's thread.
+Other libraries' parsers do not count their work, so this module reports on their behalf:
+
+- For the pure-Python parser of a known protobuf library, it reports an estimate, based on the message's size.
+- For any other parser, it notifies the meter that the program's own code is about to run, since such code may need to
+  run in the event loop's thread. This case includes a parser in C, and a betterproto class that overrides a method
+  which parsing calls.
+
+Nothing is reported for orbit_net's own parser, which counts its work itself.
 """
 
 from __future__ import annotations

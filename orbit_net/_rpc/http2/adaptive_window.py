@@ -11,29 +11,37 @@ leave us holding all of it.
 The idea
 --------
 
-Measure the link, and grant only what fills it. While bulk data arrives, one PING is in flight. The time until its
-acknowledgement, with the bytes that arrive meanwhile, is a *probe*, from which :mod:`.bdp` estimates the BDP. The next
-PING is sent only after DATA has followed the previous acknowledgement. A peer resets its count of early PINGs when it
-sends DATA, so it never takes these PINGs for abuse (gRFC A8).
+Measure the link, and grant only as much window as fills it. While bulk data arrives, we keep one PING in flight. A
+*probe* is the time from that PING to its acknowledgement, together with the bytes that arrive meanwhile. :mod:`.bdp`
+estimates the BDP from the probes.
+
+Servers limit how often a client may ping (gRFC A8), but these PINGs do not violate that limit. A server resets its
+count of too early PINGs whenever it sends DATA, and we send the next PING only after DATA has followed the previous
+acknowledgement.
 
 The estimated BDP is divided among the streams that have received data during a probe. It is applied in three ways:
 
-- A stream's window grows if the stream is held back by its window, and not by a slow reader. The sign is that the
-  reader has consumed bulk data during the same probe in which the data arrived, and now waits for more
-  (``_on_starved``).
-- An awaited large message gets its credit piece by piece, so that it does not fill the bottleneck's queue (``_pace``).
-- After a transfer, SETTINGS raise the initial window, which saves the next transfer a round trip (``end_transfer``).
+- A stream's window grows if the window is what slows the stream down, but not if a slow reader is. We conclude that the
+  window is too small when the reader has consumed bulk data during the probe in which that data arrived, and now waits
+  for more (``_on_starved``).
+- When a reader waits for a large message, the peer gets the credit (the bytes that it may send) for that message in
+  parts. So the message does not fill the bottleneck's queue (``_pace``).
+- After a transfer, a SETTINGS frame raises the initial window of all streams, which saves the next transfer a round
+  trip (``end_transfer``).
 
-On the link above, a client reads a stream of small messages. The first 32 KiB start a probe. The reader drains its
-256 KiB and waits, so its window grows towards the estimate. A second stream whose reader has stopped never waits, and
-keeps its 256 KiB.
+The last two apply only to a link whose round trip is at least 5 ms.
+
+For example, a client on the link above reads a stream of small messages. The first 32 KiB start a probe. The reader
+consumes all 256 KiB of its window and waits for more, so the window grows towards the estimate. The reader of a second
+stream has stopped reading. That reader never waits for data, so its window stays at 256 KiB.
 
 A reader may stop at any time, and we must then buffer as many bytes as its stream has credit for. To bound that memory,
 each connection has two limits:
 
-- All windows together may grow by at most ``_MAX_GRANTS`` bytes. One stream gets at most a quarter of the unused part
-  of that amount.
-- A raised initial window is lowered again once it has let ``_MAX_SURPLUS`` unread bytes pile up.
+- The windows of all streams together may exceed the initial window by at most ``_MAX_GRANTS`` bytes. One stream gets at
+  most a quarter of what the other streams have left of that amount.
+- A raised initial window returns to its configured size when the streams together hold more than ``_MAX_SURPLUS``
+  unread bytes beyond their configured windows.
 
 The BDP estimate comes in two sizes. ``link.tight`` is just enough to fill the link, and is used when several streams
 share the link. ``link.ample`` is twice as large, and is used for a stream that is alone, since its excess data can

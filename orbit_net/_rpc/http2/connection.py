@@ -1,12 +1,17 @@
 """The sans-IO state machine of one HTTP/2 connection that carries gRPC.
 
-:meth:`H2Connection.receive_data` turns received bytes into events. ``send_message``, ``reset_stream`` and others
-queue frames, and :meth:`H2Connection.data_to_send` returns what may be written now. A peer's error becomes a
-:class:`~orbit_net._rpc.http2.events.ConnectionFailed` (with GOAWAY queued) or
-:class:`~orbit_net._rpc.http2.events.StreamFailed` event. A caller's error raises
-:class:`~orbit_net.errors.LocalProtocolError` and changes nothing.
+The caller, called the *driver*, does all I/O. It passes received bytes to :meth:`H2Connection.receive_data`, which
+returns events. ``send_message``, ``reset_stream`` and other methods queue frames, and :meth:`H2Connection.data_to_send`
+returns the bytes that the driver may write now.
 
-A stream exists until it is closed on the wire *and* released by the driver. That has three effects:
+How an error is reported depends on who made it:
+
+- A peer's error becomes an event: :class:`~orbit_net._rpc.http2.events.ConnectionFailed` (with GOAWAY queued) or
+  :class:`~orbit_net._rpc.http2.events.StreamFailed`.
+- A driver's error raises :class:`~orbit_net.errors.LocalProtocolError`, and changes nothing.
+
+A stream exists until it is closed on the wire *and* the driver has called :meth:`H2Connection.release` for it. That has
+three effects:
 
 - The driver always finds the stream of an event.
 - Unread bytes count against the windows for as long as they are buffered.

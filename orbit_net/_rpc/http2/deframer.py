@@ -1,9 +1,9 @@
 """Reassembly of gRPC messages from DATA payloads (PROTOCOL-HTTP2, "Length-Prefixed-Message").
 
-A message may span frames, and a frame may hold many messages. A message that lies within one received chunk is sliced
-out of that chunk. The parts of a longer message are copied, as they arrive, into a buffer that becomes the message.
-Joining the parts at the end instead would need twice the memory, and for a message of megabytes the resulting page
-faults would cost more than the rest of the call.
+A message may span frames, and a frame may hold many messages. A message that lies within one frame and has arrived in
+one read is sliced out of the received bytes. The parts of any other message are copied, as they arrive, into a buffer
+that becomes the message. Joining the parts at the end instead would need twice the memory, and for a message of
+megabytes the resulting page faults would cost more than the rest of the call.
 """
 
 from __future__ import annotations

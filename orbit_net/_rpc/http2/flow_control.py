@@ -15,18 +15,24 @@ arrive. So a slow reader stops its sender, and the windows bound our memory. Tha
 The idea
 --------
 
-Credit beyond a window's size is *lent*, and only while a task waits for a message (:meth:`FlowControl.expect`). That
-task will take the message, so the loan cannot pile up unread data. When the application consumes bytes, they first
-repay the loan, and only the remainder is returned to the peer as new credit. :meth:`FlowControl.lend` solves the first
-deadlock, and :meth:`FlowControl.relieve` the second.
+We *lend* credit beyond a window's size, but only while a task waits for a message (:meth:`FlowControl.expect`). When
+the application consumes bytes, they first repay the loan, and only the remainder is returned to the peer as new credit.
+There is one kind of loan for each deadlock:
+
+1. :meth:`FlowControl.lend` lends enough for the rest of the awaited message. The waiting task will take that message,
+   so this loan cannot pile up unread data.
+2. :meth:`FlowControl.relieve` extends the connection's window whenever it is exhausted. The streams that are not being
+   read can use this credit too, but each only up to its own window. So the streams' windows bound the unread data, and
+   the connection's window does not.
 
 An example
 ----------
 
-A stream has a window of 256 KiB, and the peer sends one message of 1,024 KiB. The columns are the stream's counters in
-KiB, without the few bytes of the message's prefix and of padding. Each row satisfies
-``available + owed + unread == size + lent``, where ``owed`` is credit that is due to the peer but not yet announced,
-and is 0 here.
+A stream has a window of 256 KiB (its ``size``), and the peer sends one message of 1,024 KiB. The table shows the
+stream's counters in KiB, without the few bytes of the message's prefix and of padding. ``available`` is the credit that
+the peer has left, ``unread`` is what the application has not taken yet, and ``lent`` is the loan. A fourth counter,
+``owed``, is credit that is due to the peer but not yet announced, and is 0 here. Each row satisfies
+``available + owed + unread == size + lent``.
 
 ================================================== ========= ====== ==== =====================
 Event                                              available unread lent We send

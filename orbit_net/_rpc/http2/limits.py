@@ -1,8 +1,11 @@
 """Rate limits against HTTP/2 flood attacks. Sans-IO: the time is an argument.
 
 A peer that exceeds a limit has its connection ended with GOAWAY(ENHANCE_YOUR_CALM) (RFC 9113 §10.5). Frames that
-normally accompany real traffic do not count towards the limits: acknowledgements, pings between data, and window
-updates for data that we have sent.
+normally accompany real traffic do not count towards the limits:
+
+- acknowledgements of our own PING and SETTINGS frames;
+- one PING for each DATA frame that the peer has sent;
+- window updates for data that we have sent.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Encoding and decoding of gRPC metadata and status messages as header fields.
 
-Source: PROTOCOL-HTTP2, "Custom-Metadata" and "Status-Message". Base64 is checked, comma-joined binary values are split,
-and users' metadata is validated before anything is sent.
+Decoding checks the base64 of binary values, and splits binary values that were joined with commas. Encoding validates
+the application's metadata before anything is sent.
+
+Source: PROTOCOL-HTTP2, "Custom-Metadata" and "Status-Message".
 """
 
 from __future__ import annotations

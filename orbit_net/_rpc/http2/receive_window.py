@@ -1,7 +1,9 @@
 """One HTTP/2 flow-control receive window, of a stream or a connection (RFC 9113 §5.2, §6.9).
 
-Credit is returned when the application consumes a message, so the window bounds unread bytes. To avoid deadlock, extra
-credit is lent when a task waits for a message larger than the window.
+*Credit* is the number of bytes that the peer may send. It is returned to the peer only when the application consumes a
+message, so a slow reader stops its sender. That alone could deadlock, for example when a task waits for a message that
+is larger than the window. So a window can also *lend* credit beyond its size, which the next consumed bytes repay.
+:mod:`.flow_control` decides when to lend.
 """
 
 from __future__ import annotations

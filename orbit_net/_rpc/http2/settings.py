@@ -56,8 +56,10 @@ class WireSettings:
     """The local HTTP/2 settings and buffer limits of a connection, in bytes.
 
     Args:
-        stream_window: Unread bytes allowed per stream. The protocol's 64 KiB would cost large messages a round trip.
-        connection_window: Unread bytes allowed on all streams together.
+        stream_window: The receive window of each stream. The protocol's 64 KiB would cost large messages a round trip.
+            A stream gets credit beyond this window while its reader waits for a message that does not fit.
+        connection_window: The receive window that all streams share. It limits the bytes in flight, but not the unread
+            bytes: while any stream's reader waits for a message, the connection gets credit beyond this window.
         max_concurrent_streams: Streams that a client may have open.
         max_frame_size: The largest frame. Above the protocol's 16 KiB, to reduce the per-frame cost of large messages.
         max_header_list: The largest received header list.

@@ -18,7 +18,8 @@ A new stream may cross a draining server's first GOAWAY::
     DRAINING                    │  accepts stream 7, which was in flight
     │  PING ack  ────────────►  │  nothing more is in flight: GOAWAY(7)
 
-So only the server's table allows STREAM_OPENED while DRAINING. The receiver ignores streams above the last GOAWAY's ID.
+The server must accept stream 7, so its table allows STREAM_OPENED while DRAINING. The client's table does not. After
+the final GOAWAY, the server ignores any stream whose ID is above the one in that GOAWAY.
 """
 
 from __future__ import annotations

@@ -5,9 +5,13 @@ gRPC allows fewer frame sequences than RFC 9113 §5.1. Each direction has its ow
     request    Headers Message* End                     (client → server)
     response   Headers Message* Trailers | Trailers     (server → client; 1xx headers before it are skipped)
 
-Each direction has a :class:`Phase`, and each frame is an :class:`Input`. The tables hold every legal transition. A
-frame without a transition is a protocol error: a local one if we try to send the frame, and the peer's if we receive
-it. A stream is closed when both directions are ``DONE`` or either side resets it.
+Each direction is in a :class:`Phase`, and each frame is an :class:`Input` that moves it to the next phase. The tables
+``REQUEST`` and ``RESPONSE`` hold every legal transition. A frame without a transition is a protocol error: our own if
+we try to send the frame, and the peer's if we receive it. A stream is closed when both directions are ``DONE`` or
+either side resets it.
+
+The tables allow two sequences beyond the grammar, because HTTP/2 allows them. A request may end with trailers, which
+are ignored. A response may end without trailers, as that of a non-gRPC server does.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The bundled interceptors: authentication, deadlines, concurrency limits and call logging."""
+"""The bundled interceptors: authentication, deadlines, concurrency limits, request validation and call logging."""

@@ -1,6 +1,7 @@
 """The server side of one call: :class:`ServerStream`, compatible with grpclib's server stream.
 
-This module has the request and the deadline. The response is in :mod:`.responder`, and :mod:`.runner` runs the handler.
+This module receives the request and enforces the deadline. :mod:`.responder` sends the response, and :mod:`.runner`
+runs the handler.
 """
 
 from __future__ import annotations

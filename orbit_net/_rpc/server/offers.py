@@ -1,4 +1,7 @@
-"""The messages of ``send_nowait`` and ``broadcast`` that wait for a call's hooks, or for an earlier send.
+"""Queues the response messages that ``send_nowait`` and ``broadcast`` cannot send immediately.
+
+Such a message is called an *offer*. It has to wait if an earlier send on its call is still pending, or if the call has
+hooks.
 
 The hooks are the ``on_send`` functions of interceptors. They run later, after ``send_nowait`` or ``broadcast`` has
 returned. A hook may change the message, so each call's hooks get their own copy of it. A hook may also look up the

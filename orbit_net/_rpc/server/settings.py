@@ -1,7 +1,8 @@
 """The limits and timeouts of a gRPC server.
 
-Some defaults depend on its services. Orbit nodes and clients ping every 30 s, even without calls, and send messages of
-up to 16 MiB. gRPC's usual defaults would reject both, so a server with an Orbit service permits them automatically.
+Some defaults depend on which services the server has. Orbit nodes and clients ping every 30 s, even without calls, and
+send messages of up to 16 MiB. gRPC's usual defaults would reject both the pings and the messages. So a server permits
+them by default if it has a service from one of Orbit's own protobuf packages.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The limits of the built-in methods that anyone may call: health checks, reflection and the nodes' handshake."""
+"""Limits the requests of the built-in methods that anyone may call to 8 KiB.
+
+Those methods are health checks, reflection and the handshake between nodes. If a connection has more than four open
+calls, its calls of these methods also wait their turn while the event loop is busy.
+"""
 
 from __future__ import annotations
 

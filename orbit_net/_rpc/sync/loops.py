@@ -1,8 +1,14 @@
-"""The event loops of :mod:`orbit_net.sync` in this process: which one a caller uses, and their end at exit and fork.
+"""The event loops that run the blocking calls of :mod:`orbit_net.sync` in this process.
 
-Nearly all calls use the main loop. The exception is a call from a finalizer, which runs in whichever thread the garbage
-collector interrupts. That may be the main loop's own thread, or a thread for which the main loop waits. If the
-finalizer's call then waited for the main loop, it would deadlock. So such a call uses an additional loop.
+This module chooses the loop for each caller. It also stops the loops when the program exits, and abandons them in the
+child of a fork.
+
+Nearly all calls use the main loop. But a call would deadlock if it waited for the main loop from that loop's own
+thread, or from a thread for which that loop is waiting. Such a call uses an additional loop. It can come from an
+interceptor, which runs in the loop's thread, or from a finalizer, which runs in whichever thread the garbage collector
+interrupts.
+
+The servers of the grpcio adapter have a further loop of their own, except under gevent or eventlet.
 """
 
 from __future__ import annotations

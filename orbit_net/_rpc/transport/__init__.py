@@ -1,1 +1,4 @@
-"""Sockets, TLS, proxies and the task that drives an HTTP/2 connection. All network I/O is here."""
+"""Sockets, TLS, proxies and the tasks that drive an HTTP/2 connection.
+
+All network I/O goes through this package, unless the host does it, as with an ASGI server or a browser's ``fetch``.
+"""

@@ -1,10 +1,13 @@
 """Performs the I/O of one HTTP/2 connection, with a reader and a writer task around the sans-IO state machine.
 
-Calls only queue their frames for the writer. If a call wrote to the socket itself, cancelling it could leave half a
-frame written, which would break every call on the connection.
+Calls never wait on the socket. They queue their frames, and :mod:`.writer` writes them. If a call awaited a write
+itself, cancelling the call could leave half a frame written, which would break every call on the connection.
 
-The reader waits for only three things: for bytes to arrive, for its share of a busy event loop, and, under a flood of
-control frames, for the writer to catch up.
+The reader task waits for only three things:
+
+- It waits for bytes to arrive.
+- On a busy event loop, it waits until other connections have had their share of the loop (:mod:`.fair_queue`).
+- If the peer floods us with control frames, it waits until the writer has sent our responses to them.
 
 When either task ends, the connection closes and all open streams fail.
 """

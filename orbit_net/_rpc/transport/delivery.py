@@ -1,7 +1,8 @@
 """The progress of written bytes towards the peer, by which timers distinguish a slow link from a dead one.
 
-Linux and macOS report what TCP has acknowledged. Elsewhere, bytes count as delivered once the socket has taken them.
-For a custom byte stream, no progress can be observed.
+For a TCP socket, Linux and macOS report how many bytes the peer has acknowledged. On other systems, and for a Unix
+socket, bytes count as delivered once the socket has accepted them. For a custom byte stream, no progress can be
+observed.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""The task that writes an HTTP/2 connection's queued frames to its socket. gRPC calls never write directly.
+"""Writes an HTTP/2 connection's queued frames to its socket, so that no gRPC call has to wait on the socket.
 
-Normally the writer task writes, as one batch, everything that was queued since its last write. In two cases, the code
-that queues a frame writes *inline* instead, with one non-blocking system call:
+Normally a writer task writes the frames that were queued since its last write, as one batch. In two cases, the code
+that queues a frame writes *inline* instead, with one non-blocking system call. The task then sends whatever the socket
+has not accepted.
 
-- On a connection with few streams, to avoid waking the task. The task sends whatever the socket has not accepted.
-- On a busy connection, when the task has been woken but has not run yet, and enough frames have accumulated to send a
-  part of its batch early.
+- The connection has at most two open streams, and has read something since its last write. Writing inline saves waking
+  the task.
+- The connection is busy, and the task has been woken but has not run yet. Whenever half of the open streams (at most
+  32) have output, that output is written inline. So the peer can start on it before the rest of the batch is ready.
 """
 
 from __future__ import annotations

@@ -7,11 +7,13 @@
 A call waits in at most one queue.
 
 - If no backend is available, the call waits in the :class:`PickQueue`. The policy picks for it again when a backend or
-  the resolver's result changes.
+  the resolver's result changes. Only a wait-for-ready call waits there if all backends have failed, or if the resolver
+  has failed and there is no backend. Any other call then fails.
 - If the picked backend has no free stream, the call waits in the queue of that backend's subchannel. The policy picks
   for it again if the connection fails or the backend is removed.
 
-All decisions are synchronous. Background tasks run the timers, the resolver, health checks and load report streams.
+The balancer never awaits while it picks a backend or handles a change of state. Work that has to wait runs in
+background tasks: the timers, the resolver, health checks and load report streams.
 """
 
 from __future__ import annotations

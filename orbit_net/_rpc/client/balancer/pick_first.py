@@ -1,4 +1,7 @@
-"""Settings of the default load balancing policy, pick first. Separate, so that most channels import no other policy."""
+"""Settings of pick first, the default load balancing policy.
+
+They are kept apart from the settings in :mod:`.config`, so that most channels need not import any other policy.
+"""
 
 from __future__ import annotations
 

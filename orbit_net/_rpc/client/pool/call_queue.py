@@ -1,13 +1,15 @@
 """The FIFO queue of the calls that wait for a stream on any connection to one endpoint of a pool.
 
-A *member* is one of the pool's connections to the endpoint. While any member is connected, calls wait only in this
-queue. The oldest call gets the next free stream of any member, and the pool connects further members for the calls that
-still wait.
+A *member* is one of the pool's connections to the endpoint. While any member is connected, calls wait only in the
+endpoint's queue, which this module implements. The oldest call gets the next free stream of any member, and the pool
+connects further members for the calls that still wait.
 
-While no member is connected, each call is also *parked* in one member's own queue. There the call behaves as it would
-on an ordinary channel: it triggers a connection attempt, and then fails or waits for ready. When a member's state
-changes, the member notifies this queue before it serves its own. This queue then takes the parked calls back, so that
-they are still served oldest first.
+Each member also has a queue of its own. While no member is connected, a call waits in two queues: it keeps its position
+in the endpoint's queue, and is also *parked* in the queue of one member. A parked call behaves as it would on an
+ordinary channel: it triggers a connection attempt, and if that fails, the call fails too unless it is wait-for-ready.
+
+When a member connects, it notifies the endpoint's queue before it starts any parked call. The endpoint's queue then
+removes the parked calls from all members' queues, so that the calls still get their streams oldest first.
 """
 
 from __future__ import annotations

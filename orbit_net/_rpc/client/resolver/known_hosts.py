@@ -1,4 +1,7 @@
-"""The outcomes of the host name lookups that are part of connection attempts."""
+"""Remembers each host name's last addresses, so that a client can still connect while lookups fail or hang.
+
+A name whose lookups keep failing is looked up again only after a backoff.
+"""
 
 from __future__ import annotations
 

@@ -5,9 +5,11 @@
     first attempt ──delay──▶ second ──delay──▶ third …      a non-fatal failure starts the next one immediately
           └───────────────────┴──────────────────┴──▶ the first response or fatal failure wins; the rest are cancelled
 
-Attempts have no tasks of their own, and the channel's timer starts them. When input arrives for an attempt, the
-connection's reader task does not act on it, but wakes the task that is waiting on the call. If no task is waiting, it
-wakes the timer task. The woken task checks all attempts, and decides how the call continues.
+Attempts have no tasks of their own. The channel's timer task starts each attempt that has to wait for a delay.
+
+When input arrives for an attempt, the connection's reader task does not act on it, because acting may reset or send on
+other streams. The reader only wakes another task: the application's task that is waiting on the call or, if there is
+none, the timer task. The woken task checks all attempts, and decides how the call continues.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The base of the HTTP transports, which a subchannel treats as it does an HTTP/2 connection."""
+"""The base class of the HTTP transports that carry a client's gRPC-Web and Connect calls.
+
+It has the interface of a native gRPC connection, so a subchannel can use either kind.
+"""
 
 from __future__ import annotations
 

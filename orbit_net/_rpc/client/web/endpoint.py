@@ -1,4 +1,8 @@
-"""How a web channel reaches its server: URL, proxy and request headers, and HTTP/1.1, HTTP/2 or fetch."""
+"""The route from a gRPC-Web or Connect channel to its server.
+
+This module derives the URL, the proxy and the request headers from the channel's arguments. It also chooses the
+transport: HTTP/1.1, HTTP/2 or a JavaScript runtime's ``fetch``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The web protocols over the ``fetch`` of a browser or another JavaScript runtime, for Pyodide."""
+"""Carries gRPC-Web and Connect calls in Pyodide, over the ``fetch`` of a browser or another JavaScript runtime."""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
-"""The web protocols over a bounded pool of HTTP/1.1 connections (RFC 9112).
+"""Carries a client's gRPC-Web and Connect calls over a bounded pool of HTTP/1.1 connections (RFC 9112).
 
 h11 parses the responses. Requests are written without h11, because their headers are already validated, and h11's
 second validation would cost more than the rest of the call. The server writes its responses without h11 for the same
 reason.
 
-Each connection has a reader task and a writer task, which do all of its I/O.
+Each connection has a reader task and a writer task. A call first tries to write its bytes itself, without blocking, and
+the writer task sends whatever the socket has not accepted.
 """
 
 from __future__ import annotations

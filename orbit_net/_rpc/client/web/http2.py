@@ -1,4 +1,7 @@
-"""The web protocols over an HTTP/2 connection, which passes bodies on without deframing them."""
+"""Carries a client's gRPC-Web and Connect calls over an HTTP/2 connection.
+
+The connection passes each response body on as plain bytes, and does not split it into gRPC messages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""One attempt of a call as an HTTP exchange: its buffer, its waits and its end, whatever the protocol."""
+"""One attempt of a gRPC-Web or Connect call, as an HTTP request and its response.
+
+This module has the parts that are the same in both protocols: buffering the response, waiting for input or for send
+capacity, and ending the attempt. :mod:`.protocols` has the parts that differ.
+"""
 
 from __future__ import annotations
 

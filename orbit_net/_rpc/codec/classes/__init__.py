@@ -1,1 +1,1 @@
-"""Completes a generated message class: its deferred dataclass, and the behaviour of its oneofs."""
+"""Completes a generated message class: makes it a dataclass on first use, and keeps its oneofs to one member."""

@@ -1,7 +1,11 @@
-"""Generates the Python source of a protobuf message's decoder: one pass in field order, then a loop over tags.
+"""Generates the Python source of a protobuf message's decoder.
+
+The decoder first expects the fields in the order of their numbers, as encoders write them, which needs no search. A
+general loop over the tags then reads whatever remains.
 
 For speed, the generated code does not bounds-check each value, and detects an overrun only at the end of the message.
-On invalid input it may raise any exception, and ``explain`` then finds the cause.
+So on invalid input it may raise any exception. :mod:`orbit_net._rpc.codec.explain` then reads the input again to find
+the cause.
 """
 
 from __future__ import annotations

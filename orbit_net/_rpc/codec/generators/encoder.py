@@ -1,6 +1,7 @@
 """Generates the Python source of a protobuf message's encoder: straight-line code with one block per field.
 
-An invalid value raises an arbitrary exception, and ``explain`` then finds the cause.
+For an invalid value, the generated code may raise any exception. :mod:`orbit_net._rpc.codec.explain` then walks the
+message again to find the cause.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Compiles ``==`` for a protobuf message class: field by field, with arrays as lists and NaN equal to NaN."""
+"""Compiles ``==`` for a protobuf message class.
+
+The comparison goes field by field. An array equals a list of the same elements, and a field that is NaN in both
+messages counts as equal.
+"""
 
 from __future__ import annotations
 

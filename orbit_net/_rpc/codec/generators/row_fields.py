@@ -1,8 +1,15 @@
-"""Generates the code by which the row loop (:mod:`.rows`) reads the fields of one row.
+"""Generates the code that reads the fields of one *row*, which is one message in a list of messages.
 
-In that code, ``row`` has the row's bytes, ``at`` is the position of the next tag, and ``tag`` is that tag's first byte.
-``cost`` adds up the memory, in blocks of 64 bytes, that the general decoder would charge for the row. Any exception
-makes the row a *miss*, which the general decoder then reads instead.
+The code becomes part of the *row loop* (:mod:`.rows`), a fast decoder for such lists that handles only the usual
+encoding. A row that the loop cannot handle is a *miss*, and the general decoder (:mod:`.decoder`) reads it instead. The
+generated code signals a miss by raising an exception, which the loop catches.
+
+The generated code uses these variables:
+
+- ``row`` has the row's bytes.
+- ``at`` is the position of the next tag, and ``tag`` is that tag's first byte.
+- ``cost`` adds up the row's memory in blocks of 64 bytes, exactly as the general decoder would count it. It exists only
+  in a loop that counts memory.
 
 The code does not check each length against the end of its message. The position only grows, so a single comparison
 after the last field is enough: a position beyond the end is an overrun, and one before the end means an unread field.

@@ -3,9 +3,9 @@
 The problem
 -----------
 
-Most large messages are lists of small messages, the *rows*. The general decoder accepts any valid encoding. So for each
-row it pays for a function call, a check of each length, a loop over the remaining tags, and a charge to the memory
-budget.
+Most large messages are lists of small messages, the *rows*. The general decoder (:mod:`.decoder`) accepts any valid
+encoding. So for each row it pays for a function call, a check of each length, and a loop over the remaining tags. It
+also charges each row to the *budget*, which limits the memory that one decoded message may take.
 
 The idea
 --------
@@ -14,11 +14,12 @@ The row loop accepts only what encoders usually write: known fields, in the orde
 field at most once. Any other row is a *miss*. The loop stops before a miss, and the general decoder continues there.
 Three rules ensure that a program cannot tell which of the two has decoded a row:
 
-* The loop raises no error of its own. An invalid row is a miss, so the general decoder raises the error.
-* A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
-* The loop charges the same memory to the budget (:class:`~orbit_net._rpc.codec.runtime.Blocks`) as the general decoder,
-  and reports it to the meter. But it does so for many rows together. If those rows exceed the budget, the loop discards
-  them. The general decoder then reads them again, and reaches the budget's limit itself.
+- The loop raises no error of its own. An invalid row is a miss, so the general decoder raises the error.
+- A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
+- The loop charges the same memory to the budget (:class:`~orbit_net._rpc.codec.runtime.Blocks`) as the general decoder,
+  and reports the same work to :mod:`orbit_net._rpc.codec.meter`. But the loop does so for a batch of rows together. If
+  a batch exceeds the budget, the loop discards the batch. The general decoder then reads those rows again, and so it is
+  the general decoder that reaches the limit and raises the error.
 
 An example
 ----------

@@ -1,4 +1,4 @@
-"""The ProtoJSON codecs: that of the server's web calls, and the public one."""
+"""Two ProtoJSON codecs: :class:`WebJsonCodec` for a server's web calls, and the public :class:`JsonCodec`."""
 
 from __future__ import annotations
 

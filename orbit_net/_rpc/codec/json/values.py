@@ -1,7 +1,7 @@
 """Converts single protobuf values to and from ProtoJSON (https://protobuf.dev/programming-guides/json/).
 
-Readers raise :class:`Invalid` with the reason. A writer may raise any exception for a value that does not fit its
-field. The cause is then found afterwards, in the same way as for the binary format.
+The ``read_`` functions raise :class:`Invalid` with the reason. The ``write_`` functions may raise any exception for a
+value that does not fit its field. :mod:`orbit_net._rpc.codec.explain` then walks the message again to find the cause.
 """
 
 from __future__ import annotations

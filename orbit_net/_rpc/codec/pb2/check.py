@@ -1,4 +1,8 @@
-"""Checks that the compiled code and the installed pure-Python protobuf give a sample message the same private state."""
+"""Checks that our compiled encoders and decoders are safe to use with the installed pure-Python protobuf.
+
+The compiled code uses the private attributes of protobuf's messages. So both implementations decode and encode a sample
+message, and their bytes and those private attributes must be equal.
+"""
 
 from __future__ import annotations
 

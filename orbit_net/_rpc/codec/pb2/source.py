@@ -1,7 +1,8 @@
 """Generates the encoder and decoder of a pure-Python google.protobuf class, from the parts of our own generators.
 
-Both leave a message's private attributes exactly as protobuf's own code does, because later mutations depend on them.
-They pass extensions and groups to protobuf, and raise ``Broken`` for rarer cases that they do not handle.
+The encoder and the decoder leave a message's private attributes exactly as protobuf's own code does, because later
+mutations depend on those attributes. They pass extensions and groups to protobuf. For rarer cases that they do not
+handle, they raise ``Broken``, and protobuf's own code then converts the whole message.
 """
 
 from __future__ import annotations

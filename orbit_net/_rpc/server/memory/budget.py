@@ -4,25 +4,23 @@ The problem
 -----------
 
 Each call has its own size limits, but the process runs out of memory if all calls reach those limits together. For
-example, a gzip request of 4 kB can expand so much that 100 open calls hold 1.6 GB. And a single client address may open
-256 connections.
+example, a gzip request of 4 kB can expand so much that 100 open calls hold 1.6 GB. A single client can open far more
+calls than that, since one address may have 256 connections.
 
 The idea
 --------
 
 One *budget* bounds the sum of the requests that are buffered, being decoded, or held by handlers. By default it is a
-quarter of the process's memory limit. To measure that sum, the server runs a *survey*, which visits all open calls and
-adds up the memory of their requests. The server is in one of three states:
+quarter of the process's memory limit, divided among the workers of ``serve_workers``. To measure that sum, the server
+runs a *survey*, which visits all open calls and adds up the memory of their requests. The server is in one of three
+states:
 
-========  ==========================================================  ==============================================
-state     evidence                                                    effect
-========  ==========================================================  ==============================================
-free      none                                                        none
-crowded   requests hold more than the budget; for the default one,    large messages wait; those that have stopped
-          half of the process's memory is in use too                  arriving are reset
-danger    nine tenths of the process's memory are in use, and         calls end, those of the connection that holds
-          requests may account for more than the budget               most first
-========  ==========================================================  ==============================================
+- *Free*: neither of the conditions below holds, and the budget has no effect.
+- *Crowded*: the requests hold more than the budget. With the default budget, half of the process's memory must be in
+  use as well. Large messages then wait, and a call whose large message has stopped arriving is ended.
+- *Danger*: nine tenths of the process's memory are in use, and the requests may hold more than the budget. (If the
+  configured budget is below the default one, the default counts here.) The server then ends calls, starting with those
+  of the connection that holds the most.
 
 An example
 ----------
@@ -34,7 +32,8 @@ hold on to them.
 2. The process passes 2 GiB, and a survey finds more than 1 GiB of requests. The server is *crowded*: that client's
    large messages wait, and are admitted one at a time (rule 3 below).
 3. Another client sends a large message. Its connection holds little, so the next survey admits it (rule 2).
-4. From 3.2 GiB, the first client's messages wait until handlers free memory.
+4. The process reaches 3.2 GiB, which is 80% of its limit. The first client's messages are no longer admitted one at a
+   time, but wait until handlers free memory.
 5. If the process still reaches 3.6 GiB, it is in *danger*. Calls of the first client end with RESOURCE_EXHAUSTED.
 
 Waiting
@@ -43,21 +42,23 @@ Waiting
 A large message can wait at two points: before it gets flow-control credit beyond its window, and before it is
 decompressed and decoded. Small messages never wait, even on the same connection.
 
-Waiting messages are considered by connection, starting with the connection whose requests hold the least memory. Any
-one of three rules admits a message:
+The server first considers the waiting messages that have fully arrived, and then those that wait for credit. Within
+each group, it starts with the connection whose requests hold the least memory. Any one of three rules admits a message:
 
 1. The message fits the budget, because memory was freed.
-2. Its connection holds little memory, and the *reserve*, an extra half of the budget, is not used up. So one greedy
-   client does not delay the others.
-3. No other admitted message is making progress. This rule prevents a deadlock: if half-received messages fill the
-   budget, no memory is freed until one of them is finished. The rule admits one message at a time.
+2. The other requests of the message's connection hold at most 1/32 of the budget, and the *reserve* is not used up. The
+   reserve is an extra half of the budget, kept for this rule so that one greedy client does not delay the others.
+3. No message that was admitted earlier is still making progress, so this rule admits one message at a time. It prevents
+   a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
 
-The budget may also be filled by requests that handlers hold. Rule 3 is then normally not needed, because handlers free
-their memory without further input. Whether rule 3 applies in that case depends on the kind of budget:
+That deadlock does not normally arise when it is the handlers that hold the memory, because handlers free their requests
+without further input. So rule 3 is suspended while the handlers of other calls hold more than half of the budget. There
+are two exceptions, in which rule 3 still applies:
 
-- With a configured budget, rule 3 does not apply.
-- With the default budget, rule 3 still applies until the process is nearly full, because the handler of an idle stream
-  may never free its memory.
+- The budget is the default one, and less than 80% of the process's memory is in use. The reason is that the handler of
+  an idle stream may never free its memory.
+- The waiting message is no larger than the previous message of its call, which the handler drops when it gets the new
+  one.
 
 Danger
 ------
@@ -69,15 +70,16 @@ Waiting alone is not enough, for three reasons:
 - Small messages never wait, but they expand when they are decoded.
 - A single message may be larger than all the memory that is left.
 
-In these cases the server must end some calls to save the process. A single survey of the open calls lists those to end.
-The server then works through that list in batches, for as long as it is in the state *danger*. It does not repeat the
-survey for each batch: that would keep the loop busy, and a client could replace the ended calls meanwhile.
+In these cases the server must end some calls to save the process. It runs one survey, and makes a list of the calls to
+end. It then ends the listed calls in batches, for as long as it is in *danger*. The list is used for up to a second. A
+new survey for each batch would keep the event loop busy, and a client could replace the ended calls meanwhile.
 
 The cost
 --------
 
-Nothing is counted per small message. Readers and decoders report bytes in batches, and every few megabytes the budget
-checks how much memory the process uses. A survey runs only if the process is filling up.
+The budget keeps no account for a small message. Readers and decoders only report how many bytes they have handled.
+After every 64 KiB to 16 MiB of reported bytes, depending on how much memory is left, the budget checks how much memory
+the process uses. A survey runs only if the process is filling up, or if the requests may exceed a configured budget.
 """
 
 from __future__ import annotations

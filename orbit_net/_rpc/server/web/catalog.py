@@ -1,4 +1,7 @@
-"""Reads the descriptors of a server's services for safe methods, REST routes and the OpenAPI document."""
+"""The catalog of the methods that web clients can reach, read from the descriptors of a server's services.
+
+It provides the REST routes and the OpenAPI document, and records which methods are declared free of side effects.
+"""
 
 from __future__ import annotations
 

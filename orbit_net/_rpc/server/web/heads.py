@@ -4,15 +4,23 @@ A *head* is the request line and the headers. Parsing one with h11 and dispatchi
 small call. Caching whole heads does not help, because real ones differ: in a trace ID, a request ID, a signature or a
 cookie.
 
-So each head is parsed from its own bytes, by a simpler and faster parser, and a request can never get a header of
-another request. The parser accepts only the *plain* form that nearly all clients write, which has only one possible
-interpretation: lines of printable ASCII that end in CRLF, ``name: value``, one ``host``, and at most one
-``content-length``. The parser never rejects a head: one in any other form goes to h11 and to the connection's checks
-against request smuggling.
+Each head is therefore parsed from its own bytes, but by a parser that is simpler and faster than h11. Since nothing is
+taken from a different head, a request can never get a header of another request.
 
-Only the dispatcher's decision, the *plan*, is cached. The cache records which headers the dispatcher has looked up to
-make the plan, including those that were absent. A later request reuses the plan if it has the same request line, and
-the same values for those headers. Every other header may differ, so no list of variable headers is needed.
+The fast parser accepts only the *plain* form, which nearly all clients write, and which has only one possible
+interpretation:
+
+- All lines are printable ASCII and end in CRLF, and each header is written as ``name: value``.
+- There is one ``host``, and at most one ``content-length``.
+- There is no ``transfer-encoding``, ``expect`` or ``upgrade``.
+
+The fast parser never rejects a request. A head in any other form, or a very large one, goes to h11 and to the
+connection's checks against request smuggling.
+
+The dispatcher's decision on how to serve a request, the *plan*, is cached for each connection. The cache records which
+headers the dispatcher has looked up to make the plan, including those that were absent. A later request reuses the plan
+if it has the same request line, and the same values for those headers. Every other header may differ, so no list of
+variable headers is needed.
 """
 
 from __future__ import annotations

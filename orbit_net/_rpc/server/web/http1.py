@@ -4,9 +4,11 @@ A request whose head has the usual, plain form is parsed by :mod:`.heads`. Any o
 parser. Responses are written without h11, because it would validate and rebuild their constant headers every time,
 which costs more than the call itself.
 
-As in HTTP/2, each connection has a reader task and a writer task, which do all of its I/O. Handlers only queue their
-output for the writer. The reader keeps reading while a handler runs, so that it notices if the client closes the
-connection. In HTTP/1.1 that is the only way to cancel a call.
+As in HTTP/2, each connection has a reader task and a writer task. A handler's output is first written without blocking,
+in the handler's own task, and the writer task sends whatever the socket has not accepted.
+
+The reader keeps reading while a handler runs, so that it notices if the client closes the connection. In HTTP/1.1,
+closing the connection is a client's only way to cancel a call.
 """
 
 from __future__ import annotations

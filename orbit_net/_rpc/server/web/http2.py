@@ -1,4 +1,7 @@
-"""An HTTP/2 stream as an exchange. The connection passes its body on without deframing it."""
+"""Presents an HTTP/2 stream as an :class:`.exchange.Exchange`: one HTTP request and its response.
+
+The connection passes the request body on as plain bytes, and does not split it into gRPC messages.
+"""
 
 from __future__ import annotations
 

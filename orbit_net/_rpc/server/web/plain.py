@@ -1,4 +1,8 @@
-"""The adapters whose bodies have no envelopes: unary Connect and REST, event streams, JSON arrays and downloads."""
+"""The adapters that carry a call in HTTP bodies whose messages have no length prefix.
+
+They serve unary Connect and REST calls, server-sent events, JSON arrays and downloads. :mod:`.protocols` has the
+adapters for length-prefixed messages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The state that the web requests of one server share, its trusted proxies and its access log."""
+"""The state that all web requests of one server share, including the list of trusted proxies and the access log."""
 
 from __future__ import annotations
 

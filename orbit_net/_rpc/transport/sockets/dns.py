@@ -1,7 +1,9 @@
 """Address lookup at a given DNS server, for targets ``dns://server/host:port`` (RFC 1035).
 
-Queries go over TCP, which every server must support (RFC 7766): responses are not truncated or lost as datagrams can
-be. The name is absolute; search domains and the hosts file do not apply.
+Queries go over TCP, which every DNS server must support (RFC 7766). Unlike a datagram, a response over TCP is not
+truncated or silently lost.
+
+The host name is looked up exactly as it is written: search domains and the hosts file do not apply.
 """
 
 from __future__ import annotations

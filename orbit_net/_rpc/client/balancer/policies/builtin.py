@@ -1,4 +1,7 @@
-"""The built-in load balancing policies, and the construction of one from its settings. Ring hash is separate."""
+"""The built-in load balancing policies, and the function that creates a policy from its settings.
+
+The ring hash policy has its own module, :mod:`.ring_hash`.
+"""
 
 from __future__ import annotations
 
