@@ -339,6 +339,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         The server's address space (`RLIMIT_AS`) is limited to 1 GiB in the rows marked *1 GiB*. In the other rows, the
         limit is 4 GiB, or a third of the RAM if that is less.
 
+        The other client's failures in the *1 GiB* rows vary widely from run to run. In three runs of each of
+        orbit_net's rows, between 0 and 20 % of that client's calls failed.
+
         These are the inputs:
 
         - A compressed message has at most 17 kB, and expands to 4 MB.
