@@ -1,4 +1,4 @@
-"""Actor classes: discovery of their methods, binding of JSON arguments, and the markers of methods."""
+"""Inspects actor classes: finds their methods, binds JSON arguments, and defines decorators such as ``reentrant``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The context of a running actor: its identity, its claim, and the call chain that it must not re-enter."""
+"""The context of a running actor: its identity, its node's right to host it, and the actors that wait for it.
+
+The waiting actors form the *call chain*, as when A calls B and B calls C. A call back into the chain would deadlock, so
+it is rejected unless its method is re-entrant.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A single node in memory, behind the ``actor_cluster`` fixture."""
+"""A single in-memory node for tests, which the pytest fixture ``actor_cluster`` provides."""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The header of an invocation of an ``Actor``: its keys, its transaction and the tags of its arguments. No I/O."""
+"""The header that an invocation of an ``Actor`` carries beside its arguments. No I/O.
+
+The header lets the actor recognise a repeated call, by the caller's idempotency key or by the numbers that the runtime
+gives to its calls. It also names the transaction that the call belongs to. Finally, it holds the *tags* of the
+arguments, which record what their JSON does not show, such as an object's class.
+"""
 
 from __future__ import annotations
 

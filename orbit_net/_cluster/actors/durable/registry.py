@@ -1,4 +1,4 @@
-"""The entry to this package for a node: it registers subclasses of ``Actor``."""
+"""Registers the subclasses of ``Actor`` with a node. This module is the node's entry point into the package."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
 """Decides whether and when a turn of one actor may start. Ordinary and re-entrant turns pass the same three checks.
 
-1. The quarantine rejects a method that has recently blocked the event loop until the node lost its lease
-   (:meth:`Admission.is_backed_off`).
-2. On a busy event loop, the turn waits for the pacer, which starts it later or, under overload, sheds it
-   (:meth:`Admission.wait`).
+1. The turn is rejected if its method is in *quarantine* (:meth:`Admission.is_backed_off`). A method of an actor is
+   quarantined for a while after it has blocked the event loop for so long that the node lost its lease.
+2. On a busy event loop, the turn waits for the *pacer*, which decides when calls start on that loop
+   (:meth:`Admission.wait`). The pacer starts the turn later or, under overload, *sheds* it: the turn is rejected
+   without running.
 3. The turn may be shed if too many calls of its method are running (:meth:`Admission.work_of`).
 
 Ordinary and re-entrant turns differ only in where they wait. An ordinary turn stays at the head of the mailbox, and a

@@ -1,4 +1,7 @@
-"""An actor's mailbox: a FIFO queue that sheds under overload. The current time is an argument."""
+"""An actor's mailbox: a FIFO queue of invocations that rejects some of them under overload.
+
+The mailbox reads no clock: its callers pass in the current time.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Backs off the methods that have blocked the event loop until their node lost its lease. No I/O."""
+"""Suspends a method for a while after it has blocked the event loop so long that its node lost its lease. No I/O."""
 
 from __future__ import annotations
 

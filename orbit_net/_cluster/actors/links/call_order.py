@@ -1,7 +1,7 @@
 """The order of one caller's invocations of one actor: they start in the order sent, even while the actor moves.
 
 A *caller* is a node or a cluster client, with all its tasks and actors. The ordering adds nothing to the wire protocol,
-so it works with older nodes too. This module performs no I/O, and does not read the clock.
+so it works with older nodes too. This module only keeps track of the order, and performs no I/O.
 
 The problem
 -----------
@@ -35,28 +35,36 @@ that actor, in order. Each invocation has a :class:`Place` in that line::
                       ▲                                              │
                       └───────── rejected, or its link broke ────────┘
 
-1. While invocations are sent and unanswered, a new one follows them, whatever the directory says by now. The old host
-   forwards it behind them. The new invocation does not wait, so a move adds a hop and no delay.
-2. An invocation that cannot be sent waits at its place, and so do all later ones. The oldest waiting invocation looks
-   up the route. Its task then sends all invocations that are ready, without an await between them.
+1. While earlier invocations are sent and unanswered, a new invocation takes their route, even if the directory names
+   another host by now. The old host forwards the new invocation behind the earlier ones. The caller does not hold it
+   back, so a move adds a hop but no waiting.
+2. An invocation that cannot be sent waits at its place, and so do all later ones. The task of the oldest waiting
+   invocation looks up the route. That task then sends the waiting invocations in order, without an await between them.
+   It stops at the first invocation that is still backing off before a retry.
 3. A rejected invocation returns to its place. The line waits for the responses on the old route before it takes a new
-   one.
+   route.
 
-A node that *forwards* keeps a :class:`Trail` for each group of invocations that it forwards to one actor, and that have
-reached it along the same path:
+A node that *forwards* invocations must keep their order too. It groups the invocations of one actor that have reached
+it along the same path, and keeps a :class:`Trail` for each group. The trail records the node to which the group was
+forwarded. Two rules apply within a trail:
 
-4. While forwarded invocations are unanswered, the next one follows them, even if the actor has meanwhile moved to the
-   forwarding node.
-5. Once one is rejected, those that were sent behind it are rejected too, since they would run before its retry.
+4. While forwarded invocations are unanswered, the next invocation goes to the same node, even if the actor has
+   meanwhile moved to the forwarding node.
+5. Once an invocation is rejected, the forwarding node also rejects the invocations that arrive behind it. Otherwise
+   they would run before the retry of the rejected invocation.
 
-Each invocation carries a count, ``attempts``. The caller's line gives the same count to all invocations on one route,
-and each node that forwards them adds one. A forwarding node puts invocations into the same trail if they have the same
-sender and the same count. (Callers that use the same gateway may therefore share a trail, which does no harm.)
+To recognise the path, the forwarding node uses a count that each invocation carries, ``attempts``. The caller's line
+gives the same count to all invocations on one route, and each node that forwards them adds one. Invocations of an actor
+share a trail if they have the same sender, the same count, and the same list of nodes that have declined to host the
+actor. (Callers that use the same gateway may therefore share a trail, which does no harm.)
+
 Separating trails by the count has two purposes:
 
-- Stale caches may send an invocation round a loop of nodes. Its count is higher in each lap, so it meets a new trail,
-  and leaves the loop as soon as the caches allow.
-- After a rejection, the line raises the count. Its retries thus meet a new trail, and rule 5 does not reject them.
+- Stale directory caches may send an invocation round a loop of nodes. If it joined its own trail in the second lap,
+  rule 4 would keep it in the loop. But its count is higher in each lap, so it is routed afresh, and leaves the loop
+  once the caches are corrected.
+- After a rejection, the caller's line raises the count. The retries therefore start a new trail, and rule 5 does not
+  reject them.
 
 Each hop thus keeps the order of the hop before it, for any number of moves. Lines and trails exist only while they have
 invocations, and briefly after a rejection. They are separate for each actor, so a slow lookup or peer delays no other
@@ -72,10 +80,10 @@ and invocation 4 goes directly to B.
 Calls without a line
 --------------------
 
-As an optimization, an invocation of a local actor starts without a line, since it usually is the only one in flight and
-succeeds. The line and the invocation's place are created as soon as they matter: when a second invocation of that actor
-starts, or when the first one ends with anything but a result. Both are created in the state that they would have
-reached if they had existed from the start.
+An invocation of an actor on the caller's own node usually succeeds, and usually is the only invocation of that actor in
+flight. As an optimization, such a lone invocation starts without a :class:`Line` or a :class:`Place`. The two objects
+are created only if a second invocation of the actor starts, or if the first ends with anything but a result. They are
+then given the state that they would have reached if they had existed from the start.
 
 Leaving a detour
 ----------------
@@ -85,8 +93,10 @@ response has shown that the actor has moved, the line keeps the old route for on
 *pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
 
 The pause also empties the trails on the old route. It costs only about one round trip, because the held invocations
-would have been queued behind the sent ones anyway. If responses stop arriving during the pause, the line sends the held
-invocations along the old route after all, and pauses again later.
+would have been queued behind the sent ones anyway.
+
+A slow invocation, such as a long poll, must not prolong the pause. So if no response arrives for ``_PROGRESS`` seconds,
+the line sends the held invocations along the old route after all, and pauses again later.
 
 When a host fails
 -----------------
@@ -96,11 +106,12 @@ invocations stay open for seconds after the actor has a new host. So on evidence
 *overdue*: later ones neither follow them nor wait for them. The evidence depends on the caller:
 
 - For a node, the evidence is that a peer stops without draining, as when the peer's lease ends. The node marks its own
-  invocations to that peer as overdue, and drops its trails to that peer. If the node was about to forward another
-  caller's invocation to that peer, it may have to reject the invocation. The rejection's text then ends in
-  ``UNDRAINED``, which makes that caller mark its invocations as overdue too.
-- For a client, the evidence is a timeout on its link to a gateway, after which no response arrives on that link for a
-  moment.
+  invocations to that peer as overdue, and drops its trails to that peer. It also rejects the invocations of other
+  callers that are still queued for forwarding to that peer. The text of those rejections ends in ``UNDRAINED``, which
+  makes the other callers mark their invocations of the actor as overdue too.
+- For a client, the evidence is that its gateway (the node to which it sends the invocations) has gone silent. First an
+  invocation times out there, or a periodic check of the gateway fails. Then no result arrives from that gateway for
+  another 0.2 s. This counts only while some other gateway responds.
 
 A killed host refuses connections, and remains the actor's host until its lease ends. Meanwhile each invocation is
 retried with a growing backoff. The oldest invocation has failed most often, so its backoff grows longest, and would
@@ -110,18 +121,21 @@ sent, the earlier ones wait at most ``_BACKOFF_HOLD`` more seconds.
 What is not ordered
 -------------------
 
-- Invocations that are overdue on a failed host. If they are repeated, they follow those that ran meanwhile.
+- Invocations that are overdue on a failed host. If they are repeated, they run after the later invocations that have
+  run meanwhile.
 - Invocations that may run ahead of those in the actor's mailbox: calls of re-entrant methods, calls within a
-  transaction, and calls that the runtime itself makes. They are not put in a :class:`Line`. An earlier invocation may
-  be waiting for one of them, so making that one wait could deadlock.
-- An invocation that the actor's node rejects for overload leaves its line. Later ones may have been accepted already,
-  and its backoff must not hold up methods that do have capacity.
-- A turn that has run and is repeated, after a transaction conflict or a stale save, follows those that ran meanwhile.
+  transaction, and calls that the runtime itself makes. They do not join the actor's :class:`Line`. An earlier
+  invocation may be waiting for such a call, so making the call wait for that invocation could deadlock.
+- An invocation that the actor's node rejects for overload. It leaves its line, for two reasons. The node may have
+  accepted later invocations already. And the rejected invocation's backoff must not hold up methods that do have
+  capacity.
+- A turn that has run and is repeated, after a transaction conflict or because its save was based on a stale record. The
+  repetition runs after the invocations that have run meanwhile.
 - Invocations that are still unanswered on the old route when a line takes a new route. Rule 3 makes the line wait for
   their responses, but only for a limited time, because a response may never come. For example, the invocation's node
   may have failed unnoticed, or the invocation may be a long poll of a method that the caller does not know to be
-  re-entrant. Even after the time limit, the order is kept if the invocation has reached the new host's mailbox by then:
-  it need not have run.
+  re-entrant. Reaching the time limit does not always break the order: an unanswered invocation that is already in the
+  new host's mailbox still starts before the later ones.
 """
 
 from __future__ import annotations

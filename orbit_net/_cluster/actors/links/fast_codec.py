@@ -1,8 +1,10 @@
-"""A fast-path codec for the commonest actor stream messages: plain invocations and their results.
+"""A fast-path codec for the commonest messages of an actor stream: simple invocations and their results.
 
-One such message nests nine protobuf messages, and building them dominates its cost. This codec handles only the
-canonical layout: each field once, in order, with minimal lengths. Anything else uses the general codec, with the same
-result (``tests/cluster/actors/links/test_wire_message.py`` compares the two).
+An invocation nests nine protobuf messages, and building those objects dominates the cost of encoding and decoding it.
+This codec reads and writes the bytes directly. It handles only the canonical layout: each field once, in order, with
+minimal lengths. An invocation must also have none of the fields ``callers``, ``declined`` and ``context``. Any other
+message uses the general codec. Both codecs give the same result (``tests/cluster/actors/links/test_wire_message.py``
+compares the two).
 
 Counted by cachegrind for client and node together, this codec saves these shares of a whole call's CPU instructions:
 

@@ -1,7 +1,7 @@
 """Announces, verifies and polls the statuses (active, draining, stopped) of the nodes of a static cluster.
 
-Orbit's messages have no field for a status, so it is sent as metadata of ``GetConnectionInfo``, which other
-implementations ignore.
+A node announces its status by calling ``GetConnectionInfo`` on each peer. The Orbit protocol has no field for a status
+in that request, so the node sends the status as gRPC metadata, which other implementations of the protocol ignore.
 """
 
 from __future__ import annotations

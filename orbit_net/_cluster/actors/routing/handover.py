@@ -6,16 +6,19 @@ disagree about who is active, so the hash alone cannot keep an actor from runnin
 second activation:
 
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
-   there. If two nodes query each other for the same actor, the one with the higher hash wins.
-2. A stand-in queries every peer. A primary skips each peer that has reported that it hosts no actor as a stand-in, so a
-   stable cluster sends no queries. If such a peer later sends a query about one of the primary's actors, the peer may
-   be about to become a stand-in. The primary then discards the peer's report, and no longer skips that peer.
-3. When a primary returns, its stand-ins deactivate its actors. By rule 1, the primary activates each actor only after
-   that deactivation.
+   there. If two nodes query each other about the same actor, the node that the hash ranks higher for that actor
+   activates it.
+2. A node that would be a stand-in queries every peer. A primary can usually skip the queries, because each response
+   also reports whether the peer is a stand-in for any actor. Once a peer has reported that it is not, the primary stops
+   querying that peer, so a stable cluster soon sends no queries. The primary resumes the queries when the peer asks
+   about one of the primary's actors, since the peer may be about to become a stand-in. It also resumes them when the
+   list of nodes or a node's status changes.
+3. When a primary returns, each stand-in deactivates the actors that it has hosted for that primary. By rule 1, the
+   primary activates each actor only after that deactivation.
 
 A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed, or
 may only be partitioned. A node cannot distinguish the two, and presumes the peer dead after ``_TRIES`` queries have
-timed out.
+timed out. It then activates the actor, although a partitioned peer may still be running that actor.
 """
 
 from __future__ import annotations

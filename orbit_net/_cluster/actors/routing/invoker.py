@@ -1,6 +1,6 @@
 """The retry loop of actor invocations: find the owner, send, and retry where that is safe.
 
-:mod:`call_order` explains how the invocations of one actor keep their order through all of that.
+:mod:`call_order` explains how the invocations of one actor keep their order across lookups and retries.
 """
 
 from __future__ import annotations

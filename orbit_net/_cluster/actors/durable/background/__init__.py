@@ -1,1 +1,1 @@
-"""The tasks of a node that no call starts: delivering due reminders, and removing expired receipts."""
+"""A node's background tasks: delivering due reminders, and removing the stored call results of deleted actors."""

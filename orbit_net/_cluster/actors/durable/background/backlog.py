@@ -1,4 +1,4 @@
-"""Admission control for reminder invocations, and the queues of those that wait. No I/O."""
+"""Limits how many reminders a node runs concurrently, and queues the due reminders that must wait. No I/O."""
 
 from __future__ import annotations
 

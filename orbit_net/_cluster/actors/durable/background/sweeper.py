@@ -1,11 +1,17 @@
 """Removes the expired receipts of deleted actors, whose results may be personal data.
 
-A *receipt* is the stored result of a call. Each save of an actor drops its expired receipts, but a deleted actor is
-never saved again. So the nodes periodically *sweep* the store: they read all of it, a page at a time. If a record has
-no state, and all its receipts have expired, the node removes the receipts and empties the actor's :mod:`archive`. The
-record itself stays: see :meth:`Receipts.without_results`.
+A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. An actor drops
+expired receipts only when it saves a new receipt of the same sort. For example, it drops expired idempotency keys only
+when it saves a call that has a key. A deleted actor may never be called again, so its last receipts would stay for
+ever.
 
-Listing deleted actors in the reminder index would avoid the scan, but is not done for three reasons:
+To remove those receipts, the nodes periodically *sweep* the store: they read all of it, a page at a time. If a record
+has no state, and its newest receipt is 24 hours old, the node removes all its receipts. If the actor has a second
+record for receipts (its :mod:`archive`), the node empties that too. The actor's main record stays in the store: see
+:meth:`Receipts.without_results`.
+
+The store has an index of due reminders, and listing deleted actors there would avoid the scan. That is not done, for
+three reasons:
 
 - The records of actors that earlier releases have deleted are not in the index.
 - Nodes of those releases would invoke each listed actor whenever they poll the index.
@@ -16,8 +22,8 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor may have a cached copy of the record, but stops trusting that copy well before a sweep may change the
-  record.
+- The actor may have a cached copy of the record. But it stops relying on that copy an hour before a sweep may change
+  the record, and reads the record again for its turns.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::

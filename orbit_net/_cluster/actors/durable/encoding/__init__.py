@@ -1,1 +1,4 @@
-"""Converts Python values to JSON and back by their annotations, and keeps what another release has stored. No I/O."""
+"""Converts Python values to JSON and back, according to their annotations. No I/O.
+
+Stored fields that this node's version of a class lacks are kept, and written back.
+"""

@@ -1,7 +1,8 @@
-"""Attributes of a state's dataclasses that are not fields, and so are not saved. No I/O.
+"""Checks the attributes of a state's dataclasses that are not fields, and so are not saved. No I/O.
 
-A constructor may derive such attributes from the fields. A turn that assigns or changes such an attribute fails,
-because the change would be lost without notice.
+For example, ``__post_init__`` may compute an attribute ``total`` from the fields. Such a derived attribute is allowed,
+because the constructor computes it again whenever the state is read. But suppose that a turn sets ``total`` to a value
+that the constructor would not compute. That change would be lost without notice, so the turn fails.
 """
 
 from __future__ import annotations

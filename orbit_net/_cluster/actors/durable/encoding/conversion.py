@@ -1,4 +1,4 @@
-"""The terms that all conversions between Python values and JSON values share. No I/O."""
+"""The types and helper functions that all converters between Python values and JSON values share. No I/O."""
 
 from __future__ import annotations
 

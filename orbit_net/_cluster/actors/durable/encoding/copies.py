@@ -1,4 +1,4 @@
-"""Notices copies of dataclasses and named tuples, so that unknown fields pass to a copy and to nothing else. No I/O.
+"""Notices when a dataclass or named tuple is copied, so that the copy inherits the original's unknown fields. No I/O.
 
 *Unknown fields* are stored fields that this node's version of a class lacks. ``replace(old, id=2)`` is a copy, and must
 keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new object, and must not get them. The two results
@@ -6,7 +6,8 @@ can be equal, so comparing values cannot distinguish them.
 
 So this module observes the copying itself. Once an object is read with unknown fields, its class gets wrappers around
 the methods that are called to copy an object. Other classes are left as they are. A copy that bypasses the wrapped
-methods does not get the unknown fields, and their loss is reported when the state is saved.
+methods does not get the unknown fields. If such a copy replaces the original in the state, the node logs a warning when
+it saves the state.
 
 Only :mod:`unknown_fields` uses this module.
 """

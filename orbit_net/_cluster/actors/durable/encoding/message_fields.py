@@ -3,11 +3,13 @@
 *Unknown fields* are stored fields that this node's version of the message lacks. Parsing ProtoJSON drops them, so they
 are found by comparing the stored JSON with the JSON of the parsed message.
 
-To write unknown fields back, the runtime normally associates them with the identity of their Python object. That fails
-for Google's protobuf library, which copies a message into its parent, and replaces a message by overwriting it in
-place. So a message of that library carries a *marker*: a digest that identifies its unknown fields. The marker is
-stored in the message as an undeclared field of the binary format, so the library copies and clears the marker together
-with the message.
+To write unknown fields back, the runtime must know which object they belong to. Normally it looks them up by the
+identity of the Python object. With Google's protobuf library, identity is no guide: that library copies a message into
+its parent, and replaces a message by overwriting it in place.
+
+So a message of Google's library carries a *marker*: a digest that identifies its unknown fields. The marker is stored
+inside the message, as an undeclared field of the binary format. When the library copies or clears the message, it
+therefore copies or clears the marker too.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The converters of values without parts, and of values without an annotation. No I/O."""
+"""The JSON converters of scalars, such as numbers, strings and times, and of values without an annotation. No I/O."""
 
 from __future__ import annotations
 

@@ -1,7 +1,11 @@
-"""An actor's state as text, and the object that one turn makes of it. No I/O.
+"""Converts between an actor's state as JSON text and the state object that a turn works on. No I/O.
 
-Only the text outlives a turn, and each turn decodes an object of its own from it. So the next turn sees exactly what a
-new activation would see. A failed turn leaves nothing behind, and no object is shared with another turn or actor.
+Between turns, an activation keeps its state only as JSON text. Each turn decodes a new object from that text. This has
+three consequences:
+
+- The next turn sees exactly the state that a new activation would see.
+- A failed turn leaves no change behind, because its object is discarded.
+- No state object is shared with another turn or actor.
 """
 
 from __future__ import annotations

@@ -1,19 +1,24 @@
-"""Tags: the parts of a value that its JSON does not show. No I/O.
+"""Tags: notes on a JSON value that record what the JSON does not show about the Python value. No I/O.
 
-For example, the JSON of an object in a ``Card | Cash`` field does not show which class it has. In memory, a tag is an
-attribute of the JSON value. A tag is one of these:
+For example, the JSON of an object in a ``Card | Cash`` field does not show which class the object has, so the JSON gets
+the tag ``Card`` or ``Cash``. A tag is one of these strings:
 
-- the class of a union member;
-- ``as`` followed by an annotation, for a union member that is not a class with fields;
-- the time zone of a time;
+- the class name of a union member;
+- ``as`` followed by an annotation, such as ``as list[int]``, for a union member that is not a class with fields;
+- the time zone of a ``time`` or ``datetime``;
 - ``tuple``, for a tuple without an annotation.
 
-In a stored record or an invocation's header, all tags of a value form a tree *beside* the value, so a reader that does
-not know tags can ignore them. A node of that tree is one of these:
+In memory, a tagged value is an instance of a subclass of ``dict``, ``list``, ``str``, ``int`` or ``float``, with the
+attribute ``tag``. A tuple simply stays a tuple.
 
-- a tag;
-- an array, with a node or null for each item of the value;
-- an object, with the value's own tag in ``is``, the node of each field in ``.name``, and the items' nodes in ``items``.
+In a stored record or an invocation's header, all tags of a value form a tree *beside* the value, so a reader that does
+not know tags can ignore them. For example, the tree ``{".payments": ["Card", null]}`` tags the first of two items in
+the field ``payments``. Each node of the tree describes one value, and has one of three forms:
+
+- A string is the value's own tag.
+- An array has a node, or null, for each item of the value.
+- An object can have three sorts of keys. ``is`` holds the value's own tag. A dot followed by a field's name holds the
+  node of that field. ``items`` holds the array of the items' nodes.
 """
 
 from __future__ import annotations

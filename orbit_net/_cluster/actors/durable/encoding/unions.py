@@ -1,7 +1,8 @@
 """The converter of a union. No I/O.
 
-A value's tag records which member of the union the value belongs to. If a value has no tag, the converter chooses the
-member that best fits the value's fields.
+A JSON value may have a *tag*, which records the member of the union that the value belongs to (see :mod:`tags`). If a
+value has no tag, the converter chooses the member that best fits the value's fields. If several members fit equally
+well, the converter raises :class:`Ambiguous`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Keeps the fields that a newer class has written and this node's class lacks, and writes them back. No I/O.
 
 These *unknown fields* are not attributes, so a program cannot see them. They are kept separately, and looked up by the
-identity of the object that they belong to. A copy of an object, such as one from ``dataclasses.replace``, inherits
-them. A newly constructed object never has any. For protobuf messages, see :mod:`message_fields`.
+identity of the object that they belong to. For protobuf messages, see :mod:`message_fields`.
+
+A copy of an object, such as one from ``dataclasses.replace``, inherits the object's unknown fields. A newly constructed
+object has none. There is one exception: if a turn replaces the whole state with a new object, that object inherits the
+top-level unknown fields of the old state.
 """
 
 from __future__ import annotations

@@ -3,9 +3,10 @@
 An actor's record holds all its receipts (the stored results of its calls), which can take some hundred kilobytes. A
 transaction writes up to 32 records, which together may be too large for one commit.
 
-In that case, some of the actors first have their stored receipts copied to a second record, the actor's *archive*. The
-commit then writes those actors' main records in format 2, which holds only the receipts that are not archived. The next
-save that is small enough writes all receipts to the main record again, in format 1.
+In that case, the stored receipts of some of the actors are first copied to a second record, the actor's *archive*. The
+commit then writes the main records of those actors without the archived receipts. Such a record has ``"format":2``,
+which means that a reader must load the archive too. The next save that is small enough writes all receipts to the main
+record again, with the usual ``"format":1``.
 
 Writing an archive is safe even if the commit never follows. The archive holds all receipts of the main record, and is
 written only if that record has not changed meanwhile. So a reader finds the same receipts before and after the archive

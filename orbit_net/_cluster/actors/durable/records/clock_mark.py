@@ -1,9 +1,13 @@
-"""Notices that the wall clock has gone back, even across a restart, and finds the reminders that this has stranded.
+"""Notices that the wall clock has gone back, even across a restart, and finds the reminders that are delayed by it.
 
 Suppose that a node's clock is a year ahead when it schedules a periodic reminder. After the clock is corrected, that
-reminder is not due for a year, and the reminder index shows nothing unusual. To detect this, the nodes keep a separate
-record of the latest clock time at which any node has scheduled a periodic reminder. If that time is in the future, the
-clock has gone back. A node then reads the records of all pending reminders once, to find the stranded ones.
+reminder is *stranded*: it is not due for a year. The store's index of reminders shows nothing unusual, since a reminder
+may rightly be due in a year.
+
+To detect this case, the nodes keep a *mark* in the record ``#clock``. The mark is the latest clock time at which any
+node has scheduled a periodic reminder, or the retry of a failed reminder. If the mark is more than 10 s in the future,
+the clock has gone back. A node then reads the records of all actors with pending reminders once, to find the stranded
+reminders.
 """
 
 from __future__ import annotations

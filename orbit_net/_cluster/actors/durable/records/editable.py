@@ -4,9 +4,10 @@ A *tag* records what a value's JSON does not show, such as its class. A stored r
 the state, and after an edit that tree would no longer match the state. So in the editable form, each value carries its
 own tag:
 
-- An object has its tag in the field ``$type``.
+- An object whose tag is a class name has that tag in its field ``$type``.
 - Any other tagged value is wrapped: ``{"$type": tag, "$value": value}``.
-- An object that itself has a field ``$value`` is wrapped too, in a wrapper without a tag.
+- An object that has a field ``$value`` of its own would look like such a wrapper. So it is wrapped too, as
+  ``{"$value": object}``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Digests of a call, by which a repeated idempotency key is recognised, also across deployments. No I/O."""
+"""Digests of a call's method and arguments, which show whether an idempotency key is reused for the same call.
+
+The same call is also recognised after a deployment, for example if its method has gained a parameter with a default.
+This module does no I/O.
+"""
 
 from __future__ import annotations
 

@@ -1,18 +1,26 @@
 """The receipts by which an actor applies each call at most once. No I/O.
 
-A *receipt* is the stored outcome of a call, from which the actor answers a repetition of that call. To recognise the
-runtime's own retries, calls are numbered within *slots*, as in NFSv4.1 sessions (RFC 8881 §2.10.6). A caller uses a
-slot for one call at a time, and gives each call in that slot a higher sequence number. So an actor keeps one receipt
-per concurrent caller, and not one per call.
+A *receipt* is the stored outcome of a call, from which the actor answers a repetition of that call. An actor's record
+has three tables of receipts: ``keys``, ``slots`` and ``retries``.
 
-Old receipts are dropped, so a missing receipt does not prove that a call is new. Each table of receipts therefore keeps
-a *horizon*: the time of the latest receipt that it has dropped. If a retry finds no receipt, and the call was first
-made after the horizon, the call has certainly not been applied.
+The table ``keys`` recognises the calls that a program repeats. It has a receipt for each idempotency key.
 
-Only retries are checked against that horizon, because checking first attempts too would reject callers whose clocks are
-slow. In one rare case, however, a first attempt is a duplicate: it was delayed, and its own retry has arrived first and
-was applied. To recognise such a late first attempt, the actor keeps a separate table of the calls that were applied by
-a retry.
+The table ``slots`` recognises the runtime's own retries. For that purpose, calls are numbered within *slots*, as in
+NFSv4.1 sessions (RFC 8881 §2.10.6). A caller uses a slot for one call at a time, and gives each call in that slot a
+higher sequence number. A new call in a slot shows that the previous call has ended. So the actor keeps only the latest
+receipt of each slot, and not one receipt per call.
+
+Old receipts are dropped, so a missing receipt does not prove that a call is new. Each table therefore keeps a
+*horizon*: the time of the latest receipt that it has dropped. When a retry finds no receipt, the actor compares the
+time of the call's first attempt with the horizon of ``slots``:
+
+- If the first attempt was sent after the horizon, the call has certainly not been applied, and the retry runs.
+- Otherwise the call may have been applied, and the actor rejects the retry.
+
+First attempts are exempt from that check, because it would reject callers whose clocks are slow. In one rare case,
+however, a first attempt is a duplicate: it was delayed, and its own retry has arrived first and was applied. The table
+``retries`` recognises such a late first attempt. For each slot, it records the last call that was saved by a retry, and
+it keeps its entries much longer than ``slots`` does.
 
 The time of a call comes from its caller's clock, and a wrong clock must not affect other callers. So a receipt never
 gets a time that is in the future on the actor's clock. Instead, the actor records by how much that caller's clock is

@@ -1,4 +1,8 @@
-"""The verdict of ``state check``: whether a deployment, the earlier callers and a rollback work. No I/O."""
+"""Computes the errors and warnings of the command ``orbit-net state check``. No I/O.
+
+The check covers three things: whether the new classes can read the stored state, whether callers of the previous
+release still work, and whether a rollback to that release would work.
+"""
 
 from __future__ import annotations
 

@@ -3,8 +3,9 @@
 The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema takes a
 single line, and is kept only if the current schema has removed or changed a part of it.
 
-The file also has one line for each upgrade step (the conversion from one schema version to the next), and for each part
-of a type's interface. Release 0.4.0 ignores the lines of upgrade steps and interfaces.
+The file also has one line for each upgrade step (the conversion from one schema version to the next). It further
+records each type's *interface*, chiefly the parameters and results of its public methods, with one line for each part.
+Release 0.4.0 ignores the lines of upgrade steps and interfaces.
 """
 
 from __future__ import annotations

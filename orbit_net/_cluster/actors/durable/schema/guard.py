@@ -3,9 +3,10 @@
 The problem
 -----------
 
-An actor's state is stored as JSON, and may be read years later by a changed class. If ``balance`` is renamed to
-``amount``, each stored actor loads without an error and with a balance of zero. A node cannot read all records when it
-starts: there may be millions, and an older node may still be writing more.
+An actor's state is stored as JSON, and may be read years later by a changed class. Suppose that the field
+``balance: int = 0`` is renamed to ``amount``. Each stored actor then loads without an error, and with an amount of
+zero. A node cannot find such a change by reading all records when it starts: there may be millions, and an older node
+may still be writing more.
 
 The idea
 --------
@@ -15,9 +16,10 @@ Compare classes, and not records. Each node describes its classes as *schemas* (
 compares its own schema with each recorded one (:mod:`.rules`). The changes that it finds are called *findings*, and
 fall into three groups:
 
-- A change that would silently alter or hide values is an error, and the node does not start.
-- If a change only makes some records fail to load, with an error, the node starts, since no data is lost.
-  ``orbit-net state check`` reports such a change.
+- A change that would silently alter or hide values is an error. The node does not start, unless the store has no actor
+  of that type.
+- A change that only makes some records fail to load does not stop the node, because those loads raise an error and lose
+  no data. ``orbit-net state check`` reports such a change.
 - Any other change is safe, or gets a warning.
 
 Schemas cannot show a change of meaning, such as cents to euros. For such a change, a class raises its

@@ -1,21 +1,28 @@
 """Guesses the upgrade steps that a schema history does not record, and discards wrong guesses. No I/O.
 
-:mod:`.upgrade_steps` notices a lost conversion by comparing a class with the upgrade steps in the schema history. But
-release 0.4.0 records only schemas, and no upgrade steps. For such a history, a node guesses that the first version with
-an ``upgrade_state`` hook needed an upgrade step.
+An *upgrade step* is the part of the ``upgrade_state`` hook that converts a state of one version to the next. The
+*schema history* is the store's record of a type's schemas and upgrade steps. :mod:`.upgrade_steps` notices a lost
+conversion by comparing a class with the upgrade steps in that history.
+
+Release 0.4.0 records only schemas, and no upgrade steps. For a history that 0.4.0 has written, a node may therefore
+guess one upgrade step: the one that leads to the first version that had a hook. :func:`is_suggested` decides from the
+schemas whether to make that guess.
 
 For example, suppose version 1 had no hook and version 2 had one, both under 0.4.0. A later class that has no hook has
 then probably lost the conversion from version 1 to version 2.
 
-The guess may be wrong, because a class can have a hook that converts nothing. So if probing the hook does not show the
-guessed upgrade step, the node normally just logs a warning. It rejects the old records in only three cases:
+The guess may be wrong, because a class can have a hook that converts nothing. So the node *probes* the hook: it calls
+the hook with placeholders, and observes which fields the hook uses. If the probe does not show the guessed upgrade
+step, the node normally discards the guess and logs a warning. In three cases the node keeps the guess instead, and
+rejects the records that would need the upgrade step:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
-- The class has a new version, and its hook returns the state of the guessed version without touching it.
+- This deployment raises the class's version, and the hook does not touch the state when it is called for the guessed
+  upgrade step.
 
-Release 0.5.0 makes the same guess, but records it as if it had seen the upgrade step. So a node also checks whether an
-upgrade step that 0.5.0 has recorded may be a guess.
+Release 0.5.0 makes the same guess, but records it as if a probe had shown the upgrade step. So a node also checks
+whether an upgrade step that 0.5.0 has recorded may be only a guess, and may then discard it too.
 """
 
 from __future__ import annotations

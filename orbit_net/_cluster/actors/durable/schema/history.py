@@ -1,17 +1,25 @@
-"""The schemas in which the actors of one type may be stored, and the decision whether another may join them. No I/O.
+"""The schema history of an actor type: all schemas in which its actors may be stored. No I/O.
 
-Its stored form is the record ``#schema/Type``, or an entry of a schema file::
+A *schema* describes the stored form of a class. This module also decides whether a new schema may be added to a
+history, by comparing it with each recorded schema.
+
+A history is stored as an entry of a schema file (:mod:`.file`), or as the record ``#schema/Type``. The record looks
+like this::
 
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
-The optional field ``steps`` has an upgrade step (:class:`UpgradeStep`) for each earlier version. Release 0.4.0 drops
-that field when it writes the record.
+The record may also have the field ``steps``. For each earlier version, that field describes the conversion to the next
+version, its *upgrade step* (:class:`UpgradeStep`). Release 0.4.0 drops the field when it writes the record.
 
-An upgrade step with ``"converts":["state"]`` converts something, but it is unknown which fields. Release 0.5.0 stores
-that value in two cases: if it has seen ``upgrade_state`` perform the step, and if it has only guessed that the step
-exists. To distinguish the two cases, this release adds ``"certain":true`` to a step that it has seen. Release 0.5.0
-drops that mark when it writes the record. A schema file needs no such mark, since a wrong guess fails the schema check
-before the file is written.
+An upgrade step lists the fields that it converts. The special value ``"converts":["state"]`` means that it converts
+something, but the fields are unknown. Release 0.5.0 stores that value in two cases, which a reader cannot distinguish:
+
+- It has seen ``upgrade_state`` perform the upgrade step.
+- It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
+
+So this release adds the mark ``"certain":true`` to such an upgrade step once it has checked the step and decided to
+keep it. A marked upgrade step is never discarded as a wrong guess. Release 0.5.0 drops the mark when it writes the
+record. A schema file needs no mark, because a wrong guess fails the schema check before the file is written.
 """
 
 from __future__ import annotations

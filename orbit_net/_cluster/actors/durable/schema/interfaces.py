@@ -1,4 +1,4 @@
-"""Compares the methods of two releases, as a caller of the earlier one sees them. No I/O."""
+"""Finds the changes of an actor's methods that break callers which still run the previous release. No I/O."""
 
 from __future__ import annotations
 

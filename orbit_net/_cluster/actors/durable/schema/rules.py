@@ -1,7 +1,8 @@
-"""Compares two schemas: what becomes of the values that one has stored when the other reads them. No I/O.
+"""Compares two schemas, to find what happens to values that were stored in one and are read in the other. No I/O.
 
-Three rules in :data:`RULES` depend on the order of several deployments, and not on just two schemas: "replaced",
-"restored" and "reused". :mod:`.history` checks those three.
+Three rules in :data:`RULES` cannot be checked on just two schemas, because they depend on the order of several
+deployments: "replaced", "restored" and "reused". :mod:`.history` checks those three. It also uses that order to discard
+some of the changes that this module reports, such as a rename that no single deployment has made.
 """
 
 from __future__ import annotations

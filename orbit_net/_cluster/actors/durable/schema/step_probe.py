@@ -1,4 +1,4 @@
-"""Finds the fields that an upgrade step of ``upgrade_state`` uses, without giving it a value. No I/O.
+"""Finds the fields that the ``upgrade_state`` hook uses for one version, without giving it real values. No I/O.
 
 The problem
 -----------
@@ -11,9 +11,12 @@ The idea
 --------
 
 A *probe* calls the hook with a dict that has *placeholders* instead of values. The hook can copy and move a
-placeholder. Any other use, such as arithmetic or a comparison, raises an exception that ends the call and names the
-placeholder's field. If the hook returns normally, the probe compares the returned dict with the one that it passed in.
-Either way the outcome is an :class:`Effect`. For a state with the fields ``balance`` and ``name``:
+placeholder. Almost any other use, such as arithmetic or a comparison, raises an exception that ends the call and names
+the placeholder's field. A placeholder cannot notice a few uses, such as ``is None``, so the dict also records which
+fields are looked up. If the hook returns normally, the probe compares the returned dict with the one that it passed in.
+
+Whether the hook returns or raises, the outcome is an :class:`Effect`. The table gives the effects of some *upgrade
+steps* (the hook's code for one version) on a state with the fields ``balance`` and ``name``:
 
 ============================================= ================================ ============================
 The upgrade step                              ``paths``                        ``is_complete``

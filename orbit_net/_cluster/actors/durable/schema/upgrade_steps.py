@@ -2,10 +2,13 @@
 
 An *upgrade step* converts a state of one version to the next. Upgrade step 1 converts version 1 to version 2.
 
-Types do not show whether an upgrade step is needed: cents and euros may both be integers. A record does not show
-whether one has run: zero cents are zero euros. So a node *probes* each upgrade step: it calls the hook with
-placeholders instead of values, and sees which fields the hook uses. The schema history in the store records those
-fields.
+A node must notice when a class has lost an upgrade step that old records need. Types do not show whether an upgrade
+step is needed: cents and euros may both be integers. A record does not show whether an upgrade step has run: zero cents
+are zero euros.
+
+So a node *probes* each upgrade step: it calls the ``upgrade_state`` hook with placeholders instead of values, and sees
+which fields the hook converts. It records those fields in the type's *schema history* in the store. A field does not
+count as converted if the hook only fills in its default, or only removes a field that the class lacks.
 
 Every later version of the class must still convert the recorded fields. If a class no longer converts one, it has a
 *gap*, and the node does not read a record that needs the missing conversion.
@@ -23,7 +26,7 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
 1. Version 2 starts. The probe of upgrade step 1 ends at the division, so the history records that it converts
    ``state.balance``.
 2. Version 3 starts. No placeholder is None, so upgrade step 2 has no effect in the probe, and is recorded as converting
-   nothing. It still runs on every record.
+   nothing. It still runs on every record of version 1 or 2.
 3. A later class loses upgrade step 1. Its probe no longer uses ``state.balance``, which is a gap. A record of version 1
    fails and stays as it is, until the upgrade step is back or an operator accepts the gap. Records of version 2 are
    read.

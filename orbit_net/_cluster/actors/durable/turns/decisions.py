@@ -1,6 +1,7 @@
-"""The core of a turn: given what its method did, what is saved and what the caller receives. No I/O.
+"""Decides how an actor's turn ends: what is saved, and what the caller receives. No I/O.
 
-The runner reads the record and the clock, calls the method, and executes the :class:`Ending` that is decided here.
+The decision depends on what the actor's method did. :mod:`.runner` does the I/O around it: it reads the record and the
+clock, calls the method, and executes the :class:`Ending` that is decided here.
 """
 
 from __future__ import annotations

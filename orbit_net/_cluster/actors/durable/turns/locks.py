@@ -1,9 +1,15 @@
-"""The core of an actor's part in transactions: its lock, and which transaction runs, waits or gives up. No I/O.
+"""An actor's lock for transactions, and the decision which transaction runs, waits or aborts. No I/O.
 
-Deadlocks are prevented by wait-die. When a transaction needs a lock that a younger transaction holds, it waits. When an
-older transaction holds the lock, the younger one waits only briefly, and then aborts. The actor that started the
-aborted transaction, its *root*, ends its turn and starts the transaction again. The new attempt keeps the original age,
-so it eventually is the oldest, and gets its locks.
+Deadlocks are prevented by wait-die. When a transaction needs a lock that another transaction holds, their ages decide
+how long it waits before it aborts:
+
+- If the holder is younger, the transaction waits for up to 1 s. Even this wait has a limit, because a cycle of waits
+  may also pass through a turn that is in no transaction.
+- If the holder is older, the transaction waits only about 10 ms.
+
+After an abort, the actor that started the transaction (its *root*) ends its turn. If the caller's deadline leaves
+enough time, the root then starts the transaction again. The new attempt keeps the start time of the first, so the
+transaction eventually is the oldest, and gets its locks.
 """
 
 from __future__ import annotations

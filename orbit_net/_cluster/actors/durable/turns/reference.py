@@ -1,4 +1,4 @@
-"""The caller's side of an ``Actor``: typed arguments, retries under a key, and calls within a transaction."""
+"""The caller's side of an ``Actor``: typed arguments, retries that apply a call only once, and transactional calls."""
 
 from __future__ import annotations
 

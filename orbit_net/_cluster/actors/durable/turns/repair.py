@@ -1,4 +1,7 @@
-"""An operator's change of a record. It works on the stored JSON, so the old state need not fit its class."""
+"""Applies an operator's change to an actor's stored record, such as ``orbit-net state put``.
+
+The change is made to the stored JSON, so an operator can also replace a state that the actor's class cannot read.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The driver of an ``Actor``'s turns: each reads a current record, runs on its own copy, and saves before it responds.
+"""Runs the turns of an ``Actor``.
+
+Each turn starts from the actor's current record, works on its own copy of the state, and saves its changes before it
+responds.
 
 The logic is in :mod:`decisions` and :mod:`locks`, which do no I/O. This module reads the clock, calls the actor and
 waits for the store.

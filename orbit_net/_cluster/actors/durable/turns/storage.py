@@ -1,13 +1,15 @@
 """One activation's cached record, and its loads and commits.
 
 When an actor is activated, a commit of an earlier activation or of a transaction may still be on its way to the store.
-Such a late commit would make the cached record stale. So at first, each turn reads the record again.
+Such a late commit would make the cached record stale. So at first, a turn runs only on a record that was read after the
+turn's call arrived. One read can serve several queued calls.
 
-The cache becomes *trusted* once this activation has written the record. The write changes the record's version, so any
-late commit then fails its version check.
+The cache becomes *trusted* once this activation has written the record, and turns then run without a read. That is safe
+because the write changes the record's version, so any late commit fails its version check. The trust ends when another
+writer may have changed the record, for example when the outcome of a transaction is unknown.
 
 An activation could instead write the record as soon as it starts, just to make late commits fail. Rereading avoids that
-extra write: neither activating an actor nor a turn that only reads has to write anything.
+extra write: an actor that is only activated and read need not write anything.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""Transactions across actors: the writes that a call chain collects, and a participant's lock. No I/O.
+"""Collects the writes of a transaction across actors, as its nested calls return. No I/O.
 
-A participant runs its method on tentative state, and returns its write together with the result. The actor that started
-the transaction, its *root*, commits all writes in one atomic operation of the store. That operation fails if any record
-no longer has the version that was read. This version check is enough to make transactions serializable. The locks only
-prevent the conflicts that would make the check fail, so a lock may safely expire at any time.
+The actor that starts a transaction is its *root*, and the actors that are called within it are its *participants*. A
+participant runs its method on tentative state, and saves nothing. Instead, it returns its write to its caller, together
+with the result. The root finally commits all writes in one atomic operation of the store.
+
+That operation fails if any record no longer has the version that was read. This version check is enough to make
+transactions serializable. Participants also lock themselves for the transaction (:mod:`.locks`), but only to prevent
+the conflicts that would make the check fail. So a lock may safely expire at any time.
 """
 
 from __future__ import annotations
