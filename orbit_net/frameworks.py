@@ -1,8 +1,10 @@
 """Adapters that open and close channels, servers and nodes with a web application. No framework is imported.
 
-Each function takes :class:`Openable` resources, or factories for them. Use a factory if the application starts more
-than once, as under a test client. Resources open in the given order and close in reverse. On a normal shutdown, servers
-and nodes are drained first.
+Each function takes :class:`Openable` resources, or factories that create them. A resource can be opened only once, so
+pass a factory if the application starts more than once, as it does under a test client.
+
+Resources open in the given order and close in reverse. On a normal shutdown, each server or node is drained before it
+is closed.
 """
 
 from orbit_net._rpc.lifespan import cleanup_ctx, lifespan, with_lifespan

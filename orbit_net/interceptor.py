@@ -2,7 +2,7 @@
 
     async def interceptor(call, next):
         ...                 # inspect or modify the call, or raise to reject it
-        await next(call)    # exactly once; raises what the rest of the chain raises
+        await next(call)    # normally once; raises what the rest of the chain raises
         ...
 
 :class:`~orbit_net.client.Channel` and :class:`~orbit_net.server.Server` take a list of them, the first one outermost.
@@ -10,9 +10,14 @@
 On a server, ``call`` is the :class:`~orbit_net.server.ServerStream` and ``next`` runs the whole handler. A
 :class:`grpclib.GRPCError` that escapes the chain becomes the call's status.
 
-On a client, ``call`` is an :class:`~orbit_net.client.OutgoingCall` and ``next`` only *opens* it: it returns when the
-request headers are queued, and raises if there is no connection. The chain cannot wrap the rest of the call, because no
-cancel scope may be held between the user's operations on it (PEP 789).
+On a client, ``call`` is an :class:`~orbit_net.client.OutgoingCall` and ``next`` only *opens* it: ``next`` returns when
+the request headers are queued, and raises if there is no connection. An interceptor cannot wrap the rest of the call.
+It would keep its cancel scopes open while the application's own code runs between sends and receives, which is unsafe
+(PEP 789).
+
+An interceptor that does not reject a call awaits ``next`` exactly once. There is one exception: a client interceptor
+may await ``next`` again to repeat a unary call that has failed. See
+:meth:`~orbit_net.client.OutgoingCall.wait_for_status`.
 
 To observe a call after it has opened, an interceptor registers hooks: ``on_send`` and ``on_receive`` see each message
 and may replace it, and ``on_end`` gets the status, once. Sent messages pass the hooks in registration order; received

@@ -4,8 +4,9 @@ Suppose that a user writes ``async def`` where a plain function is needed. Calli
 and returns a coroutine object, which is truthy. To the library that looks like a write that succeeded, or like a hook
 that approved. A generator function has the same effect. There are two lines of defence:
 
-- When the object is passed in, :func:`implements` and :func:`plain` reject what cannot work. A method that a program
-  may never need, such as ``snapshot``, only gets a warning.
+- When the user passes an object or a function to the library, :func:`implements` and :func:`plain` inspect it. They
+  reject a function that is async or a generator, and :func:`implements` also rejects missing methods and wrong
+  parameters. A fault in a method that a program may never need, such as ``snapshot``, only causes a warning.
 - A wrapper or a lambda hides whether the function behind it is async. So :func:`completed` and :func:`approves` also
   check the value that a call returns, wherever stored data or an access decision depends on the call.
 

@@ -1,7 +1,8 @@
 """A finalizer that can be removed once it is no longer needed.
 
-If a signal handler raises an exception while a finalizer runs, Python discards that exception. Removing a finalizer
-avoids this risk, because no code then runs when its object is collected.
+A finalizer can swallow a Ctrl-C. If a signal handler raises an exception, such as KeyboardInterrupt, while a finalizer
+runs, Python discards that exception. So the owner of an :class:`OnDrop` calls ``disarm()`` once there is nothing left
+to clean up. After that, no code runs when the object is collected, and no exception can be lost there.
 """
 
 from __future__ import annotations

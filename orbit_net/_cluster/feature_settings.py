@@ -188,8 +188,9 @@ class ParticipantConfig:
     Args:
         ask_initial: Delay before an in-doubt participant first queries the coordinator. It doubles each time.
         ask_max: Maximum delay between queries.
-        remembered: Finished transactions retained per coordinator, to detect duplicates. Messages for older
-            transactions are rejected.
+        remembered: Maximum commits retained per coordinator, to detect duplicates. A transaction counts once for each
+            of its actors on this node. Above this limit, the older half of the commits is discarded. A request to
+            prepare a transaction as old as the discarded ones gets a no vote.
         lock_timeout: Limit for waiting for a locked actor. Waiting for an older transaction ends sooner, after a few
             typical lock durations.
         max_waiting: Maximum transactions waiting for one actor.

@@ -9,31 +9,37 @@ time out, even after the peer has returned at another address.
 The idea
 --------
 
-Every connection of the cluster layer is closed when its peer goes silent. The next use then resolves the name and
-connects again. The *interval* and the *timeout* below are ``keep_alive_interval`` and ``keep_alive_timeout`` of a
-``TransportConfig``, and its ``tcp_keepalive`` configures TCP's probes. A peer is silent in each of these cases:
+Every connection of the cluster layer is closed when its peer goes silent. When the connection is next needed, the
+peer's name is resolved again, and a new connection is opened.
+
+Three settings of a ``TransportConfig`` define silence. The *interval* is ``keep_alive_interval``, but at least 10 s.
+The *timeout* is ``keep_alive_timeout``. And ``tcp_keepalive`` configures TCP's keepalive probes. A peer is silent in
+each of these cases:
 
 - Data is in flight, and the peer's host acknowledges none of it for the timeout (TCP_USER_TIMEOUT, on Linux).
 - Nothing arrives for the interval, so a PING is sent, and then nothing arrives for the timeout.
 - The peer's host does not acknowledge TCP's keepalive probes.
 
-A transfer that advances is never silent.
+A slow transfer does not count as silence, as long as it advances.
 
-PINGs must not be too frequent. A server counts the PINGs that come too early, and ends the connection at the third
-(gRFC A8). The server resets that count whenever it sends data. So the first PING after received data is safe, and is
-sent after the configured interval, however short that is. Further PINGs are spaced by at least the time that the peer
-requires by default, plus a margin.
+PINGs must not be too frequent: a server counts the PINGs that come too early, and ends the connection at the third
+(gRFC A8). The server resets that count whenever it sends data. So the time before a PING depends on what has arrived
+since the previous PING:
+
+- If the server has sent data, a PING cannot be too early. It is sent after the interval.
+- If the server has sent no data, the PING waits for 1.5 times the spacing that such a server requires by default
+  (:class:`PeerKind`), or for the interval if that is longer.
 
 An example
 ----------
 
-The interval is set to 5 s and the timeout to 10 s. The peer is a node, which requires 20 s between PINGs::
+The interval and the timeout are both set to 10 s. The peer is a node, which requires 20 s between PINGs::
 
     t = 0     The last data arrives.
-    t = 5     The first PING is sent, and is acknowledged.
-    t = 34    The peer's host loses power.
-    t = 35    The second PING is sent, 1.5 * 20 s after the first.
-    t = 45    Nothing has arrived, so the connection is closed.
+    t = 10    The first PING is sent, and is acknowledged.
+    t = 39    The peer's host loses power.
+    t = 40    The second PING is sent, 1.5 * 20 s after the first.
+    t = 50    Nothing has arrived, so the connection is closed.
 
 docs/reference/nodes.md lists the connections, and tests/cluster/node/test_silence.py keeps that list complete.
 """

@@ -6,10 +6,15 @@ Needs the extra ``compiler``. The generated code needs only orbit_net itself.
 - :func:`load_protos` imports them from memory instead;
 - ``protoc-gen-orbit_net`` (:mod:`orbit_net.compiler.plugin`) generates them under protoc or buf.
 
-``build`` runs the stages, each of which has a folder. ``sources`` finds the files, and ``frontend`` turns them, or
-protoc's descriptors, into a tree of declarations. ``naming`` gives each declaration its Python name, and ``emitters``
-writes the source. Then ``sharing`` preserves what other runs have generated in the same output folder, and ``output``
-writes the result.
+The module ``build`` runs the stages of the compiler, each of which is a subpackage:
+
+1. ``sources`` finds the input files.
+2. ``frontend`` turns those files, or protoc's descriptors, into a tree of declarations.
+3. ``naming`` gives each declaration its Python name.
+4. ``emitters`` generates the Python source.
+
+Two more modules handle the output folder: ``sharing`` preserves what other runs have generated there, and ``output``
+writes the files.
 """
 
 from orbit_net.compiler.build import compile_protos

@@ -1,12 +1,13 @@
 """The protoc plugin ``protoc-gen-orbit_net``, which generates stubs, service bases and optionally messages.
 
-protoc runs it with ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, and buf can run it too. It writes the same
-files as ``orbit-net gen``. The option ``out`` repeats the output folder, which protoc does not pass to a plugin.
-Without ``out``, the plugin cannot see which files exist there, so it omits each ``__init__.py`` whose only purpose is
-to mark a package.
+protoc runs it with ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, and buf can run it too. With these two
+options, the plugin writes the same files as ``orbit-net gen``:
 
-Without the option ``messages``, run betterproto2's plugin with the same DIR to generate the messages. This plugin then
-adds a stub module and a descriptor module to each package that has services.
+- ``out`` repeats the output folder, because protoc does not pass that folder to a plugin. Without ``out``, the plugin
+  cannot see which files exist there, so it omits each ``__init__.py`` whose only purpose is to mark a package.
+- ``messages`` makes the plugin generate the message classes too. Without ``messages``, run betterproto2's plugin with
+  the same DIR to generate them. This plugin then adds only the modules of stubs and descriptors to each package that
+  has services, and accepts only proto3 files.
 """
 
 from __future__ import annotations

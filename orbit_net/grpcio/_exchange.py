@@ -1,9 +1,10 @@
-"""The progress of one native call, as both the blocking and the aio client present it.
+"""Runs one orbit_net call on behalf of a grpcio call object, for both the blocking and the aio client.
 
-A grpcio call runs by itself once it is created, while a native one advances only when it is awaited. An
-:class:`Exchange` bridges the two: :meth:`Exchange.run` awaits the native call on the event loop and publishes its
-progress in attributes that any thread may read. Messages are bytes here; serializers run in the application's thread or
-task.
+A grpcio call runs by itself once it is created. The *native* call behind it, which is orbit_net's own, advances only
+when it is awaited. An :class:`Exchange` bridges the two: :meth:`Exchange.run` awaits the native call on the event loop,
+and publishes its progress in attributes that any thread may read.
+
+This module handles messages only as bytes, because the serializers run in the application's thread or task.
 """
 
 from __future__ import annotations

@@ -17,8 +17,11 @@ runs in two places, so that no request is ever sent on a connection that the ove
 - Before each call, in an interceptor. As in grpclib, ``__connect__`` runs in the caller's context, and any exception
   goes to the caller. The new connection then waits until the native channel takes it.
 - In the native channel's connector, which is that channel's only source of connections. The connector normally just
-  takes the waiting connection. It runs ``__connect__`` itself if no connection is waiting. It also does so if the
-  override has accepted some other connection, and not the waiting one, for a call that is still being opened.
+  takes the waiting connection. It runs ``__connect__`` itself in two cases:
+
+  - No connection is waiting.
+  - A call that is still being opened has not passed ``__connect__`` for the waiting connection, but for an earlier
+    one or for none. That call would otherwise be sent on a connection that was never checked for it.
 
 An example
 ----------

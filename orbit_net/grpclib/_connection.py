@@ -1,7 +1,9 @@
 """A connected byte stream with the interface of grpclib's protocol object: the result of ``_create_connection``.
 
-Programs reach into that object to check the server's certificate, to see whether it is still connected and to close it.
-This module provides the attributes that they use for these purposes. HTTP/2 starts only when the native channel takes
+Programs reach into grpclib's protocol object to check the server's certificate, to see whether the connection is still
+open, and to close it. :class:`Link` provides the attributes that they use for these purposes.
+
+A new link carries no HTTP/2 yet. HTTP/2 starts only when the orbit_net channel behind the grpclib adapter takes
 :attr:`Link.stream`.
 """
 

@@ -1,8 +1,10 @@
-"""The asyncio and trio backends: the only module that imports either, and it does so on first use.
+"""The asyncio and trio backends, which give hot paths direct access to the running event loop.
 
 anyio detects the running event loop on every call. To avoid that cost, a hot path gets a backend from here once, and
-then uses the loop's native clock, wake-ups and task spawning. The private names of other libraries that this module
-uses are listed in ``tests/support/tricks.py``.
+then uses the loop's native clock, wake-ups and task spawning.
+
+This is the only module of the package that imports asyncio or trio, and it imports each on first use. It also uses some
+private names of other libraries, which are listed in ``tests/support/tricks.py``.
 """
 
 from __future__ import annotations

@@ -1,14 +1,21 @@
 """The rule that a close or a drain never waits for its own caller.
 
-A close waits for the resource's work: its tasks, calls and actor turns. If that work calls close, as the handler of a
-Shutdown RPC does, it would wait for itself. So the close runs in a task of its own, and a caller that is part of the
-work does not wait for the close to finish.
+Closing a resource, such as a server or a node, waits for the resource's *work*: its tasks, calls and actor turns.
+Suppose that the handler of a Shutdown RPC closes its own server. The close would wait for the handler, and the handler
+for the close. To avoid this deadlock, the close runs in a task of its own, and a caller that is part of the work does
+not wait for the close to finish.
 
-A harder case is a close that is called by a *descendant*: a task that the resource's work has started. Waiting is safe
-for a descendant only if the work is not awaiting that descendant. This cannot be determined: context variables show
-which work a task descends from, but a task of ``asyncio.gather`` and a forgotten ``asyncio.create_task`` look alike. So
-a descendant waits for the close, as an unrelated task would. If the work does await that descendant, the two block each
-other until a time limit (the grace period) ends the wait.
+A harder case is a handler that starts another task, a *descendant*, which then calls close. If the handler awaits the
+descendant, as with ``asyncio.gather``, the deadlock is back. If the handler does not, as with a forgotten
+``asyncio.create_task``, the descendant can safely wait for the close. The library cannot distinguish these two cases,
+because context variables show only which work a task descends from.
+
+So a descendant waits for the close, as an unrelated task would. If that causes a deadlock, a time limit ends it:
+
+- The drain of a server or an ``OrbitNode``, and a close with a grace period, have timeouts of their own. When those
+  expire, the drain or close stops waiting for the work.
+- Any other close relies on ``Caller.grace``: after that time, the descendant logs a warning and stops waiting. The time
+  is a fixed 10 s, or 30 s if an actor's descendant closes or drains an ``ActorServer`` or an ``ActorNode``.
 """
 
 from __future__ import annotations

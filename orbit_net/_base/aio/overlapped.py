@@ -1,7 +1,7 @@
 """Socket waits for asyncio's Proactor loop, the default on Windows, which has overlapped I/O instead of readiness.
 
-anyio emulates readiness there with a thread that calls ``select()``. That thread fails above 512 sockets, and ends
-before ``atexit`` hooks run.
+On that loop, anyio emulates readiness with a thread that calls ``select()``. The thread fails above 512 sockets, and
+ends before ``atexit`` hooks run. So this module waits for sockets with overlapped operations instead.
 
 When an overlapped operation is cancelled, asyncio discards its result, even if the operation has already completed. To
 lose no result, this module ties each operation to its socket, and not to the task that waits for it. If that task is

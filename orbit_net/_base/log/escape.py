@@ -1,12 +1,14 @@
 """Cutting and escaping of untrusted text, for logs, errors, terminals and generated comments.
 
 A peer's text may be as long as a message. Escaping all of it would multiply its size and take seconds, so the text is
-cut first. Text is cut and escaped wherever it leaves the library: in the log filter, in ``str()`` of an ``OrbitError``,
-in a call's trailers and in a span's description. So code that writes an error or a log line need not cut anything.
+cut first.
 
-The exception is ``repr``: it escapes a whole value while the message is being built, before the text reaches any of
-those places. So format a peer's value with :func:`quoted` or ``shown``. Do not use ``{value!r:.80}``, which escapes the
-whole value and cuts it afterwards.
+Code that writes an error or a log line normally need not cut anything, because text is cut and escaped where it leaves
+the library: in the log filter, in a call's trailers, in a span's description and in ``str()`` of an ``OrbitError``. (An
+``RpcError`` only escapes its status message.)
+
+There is one exception: code that formats a peer's value with ``repr``. Even ``{value!r:.80}`` escapes the whole value
+first, and cuts it only afterwards. Use :func:`quoted` or ``validation.shown`` instead.
 """
 
 from __future__ import annotations

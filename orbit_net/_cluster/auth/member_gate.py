@@ -2,10 +2,14 @@
 
 A peer is a member if it is authenticated as a node *and* that node belongs to the cluster. Both conditions are needed.
 Without authentication, any peer could put a node's name in a header or message. And authentication alone would admit
-clients and removed nodes, which have valid credentials too.
+clients and removed nodes, which have valid credentials too. If the cluster has no ``ClusterSecurity``, the name that a
+peer gives is accepted without authentication.
 
-A peer that is not a member is treated as a client, so the ``authorize`` hook decides on its calls. To use this check, a
-service only has to supply its list of nodes.
+To use the check, a service only has to give :class:`MemberGate` a function that returns whether a node belongs to the
+cluster.
+
+A peer that is not a member is treated as a client: the application's hook ``ClusterSecurity.authorize`` allows or
+denies its calls.
 """
 
 from __future__ import annotations

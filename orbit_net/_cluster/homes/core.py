@@ -1,13 +1,15 @@
 """The rules by which nodes agree which node (the *home*) stores each shard of transactional actor state. No I/O.
 
-*Founding.* Each node stores a *record*: the map from shard to home. A node that has no record yet proposes one shard
-per node in the ``[peers]`` section of its configuration. The proposal becomes the record once all peers have made the
-same one. A majority is not enough, because the cluster may already have a record, and the only node that stores it may
-be down.
+Each node stores a *record*: the map from each shard to its home.
 
-*Changes.* When a shard moves, only its new home changes the shard's entry. The new home first receives the shard's
-state, and then gives the entry a higher version. Nodes merge their records by keeping the highest version of each
-entry.
+*Creating the first record.* A node that has no record yet adopts the record of another node, if it finds one. Until
+then, it proposes one shard per node in the ``[peers]`` section of its configuration. The proposal becomes the record
+once all peers have made the same proposal. A majority is not enough: the one node that is down may already have a
+record, and the majority would then create a second, conflicting record.
+
+*Moving a shard.* Only the node that takes a shard over changes the shard's entry in the record. That node first
+receives the shard's state. It then enters itself as the home, and gives the entry a higher version. Nodes merge their
+records by keeping the highest version of each entry, so the change spreads to all nodes.
 """
 
 from __future__ import annotations

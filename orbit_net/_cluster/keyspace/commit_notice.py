@@ -1,15 +1,20 @@
 """Commit notices: the leader's response to a forwarded request reports which Raft entry is committed.
 
 A follower that has forwarded a write to the leader responds to its client only after it has applied that write itself.
-So it needs the new commit index immediately. Announcing the index through Raft would cost a message to each follower
-and a response from each, which doubles the messages of a write. Instead, the follower requests a *notice* in the
-metadata of the forwarded request, and the leader puts the notice into the trailers::
+So the follower needs the new commit index immediately. Announcing the index through Raft would cost a message to each
+follower and a response from each, which doubles the messages of a write.
+
+Instead, the index travels with the leader's response to the forwarded write. The follower requests a *notice* in the
+metadata of the request, and the leader puts the notice into the trailers::
 
     orbit-commit: <cluster ID of the response header>:<term>:<index>
 
-The follower commits up to the notice's index once the entry at that index in its own log has the notice's term. By the
-Log Matching property (Raft paper, §5.3), its log then equals the leader's up to the index. A notice that is lost or
-ignored costs only time, because the leader also sends its commit index within two ticks.
+Suppose that a notice has term 3 and index 57. The follower waits until its own log has an entry of term 3 at index 57,
+and then commits up to that index. This is safe because of the Log Matching property (Raft paper, §5.3): two logs that
+share this entry are equal up to it.
+
+A notice that is lost or ignored costs only time, because the leader also sends its commit index through Raft within two
+ticks of Raft's timer.
 
 If a follower requests no notice, the leader sends the commit index through Raft immediately. A leader of release 0.5.0
 always does so, since it ignores requests for a notice.

@@ -4,8 +4,11 @@ A directory that is based on leases never moves an active actor. After a rolling
 would therefore host no actors. To even that out, when a peer joins, each node deactivates the actors that rendezvous
 hashing assigns to that peer, and the next call of each actor activates it on that peer.
 
-A node hands actors over only once each time that a peer registers in the directory, so actors cannot move back and
-forth. A peer that is unreachable or keeps crashing gets its share only after it has recovered.
+A node hands actors to a peer only once for each registration of that peer in the directory, so actors cannot move back
+and forth. If the peer is unreachable or keeps crashing, the handover waits until the peer has recovered.
+
+Some durable actors are not moved, such as re-entrant ones and those with a hook for activation or deactivation: see
+``Activation.can_move``.
 """
 
 from __future__ import annotations

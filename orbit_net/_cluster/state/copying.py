@@ -1,4 +1,4 @@
-"""Copies records into a state store, without ever overwriting an actor's."""
+"""Copies records into a state store, without ever overwriting a record that an actor already has there."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists the actors of a state store in pages, whose memory and work do not depend on the number of actors."""
+"""Lists the actors of a state store in pages. The cost of a page does not depend on the number of stored actors."""
 
 from __future__ import annotations
 

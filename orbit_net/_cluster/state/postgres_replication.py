@@ -4,9 +4,10 @@ A commit normally becomes visible only after the standby has confirmed it. But a
 if its wait for the standby is cancelled, its server process is terminated, or the primary restarts. Its rows then look
 like any others, and a failover would lose them.
 
-The WAL is replicated in order. So once the standby has confirmed a commit, the standby also has every transaction that
-was already finished in that commit's snapshot. A row is certainly on the standby if its ``xmin``, the ID of the
-transaction that wrote it, belongs to one of those transactions.
+PostgreSQL replicates its WAL in order. Suppose that transaction 90 has already finished when transaction 100 takes its
+snapshot. Once the standby has confirmed the commit of 100, it must also have 90. So this module keeps the snapshots of
+the node's latest confirmed commits. A row is certainly on the standby if the transaction that wrote it (the row's
+``xmin``) is one of those commits, or had finished in one of their snapshots.
 
 Transaction IDs are compared only within one run of a server: after a restore or a failover they may be used again.
 """

@@ -1,9 +1,11 @@
 """The protocol between durable actors and the store that keeps their records.
 
 A store holds one record per actor and does not interpret it. State, reminders and idempotency keys are all in the
-record's ``data``, so they are always saved together. A record is never removed: an actor that deletes its state writes
-a small tombstone. So a record's version number never starts over, and a commit that was delayed until after a deletion
-fails its version check.
+record's ``data``, so they are always saved together.
+
+A record is never removed: an actor that deletes its state writes a small tombstone instead. So a record's version
+number never starts over. If a commit is delayed until after a deletion, it fails its version check, and cannot bring
+the deleted state back.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Hooks by which a cluster node guards, exports and imports the two-phase commit state of a :class:`TransactionNode`.
 
-The hooks are private members of the coordinator and of the participants, so that they stay out of the public API.
+:class:`Custody` works through private members of the coordinator and of the participants. Those members are private so
+that these operations stay out of the public API.
 """
 
 # ruff: noqa: SLF001

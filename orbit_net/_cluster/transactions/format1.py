@@ -1,8 +1,10 @@
 """Reads transaction logs in the first on-disk format (format 1, SQLite databases), to migrate them.
 
-A current transaction ID contains a log ID and a number. IDs of format 1 have neither, so the migration sets both to 0.
-Migrated IDs are then ordered by their creation time, as they were in format 1. Presumed abort still applies to migrated
-transactions: if the coordinator has no decision for one, it counts as aborted.
+In the current format, a transaction ID contains the ID of the coordinator's log and a sequence number. IDs of format 1
+have neither, so the migration sets both to 0. IDs whose log ID is 0 are ordered by their creation time, so migrated IDs
+keep the order that they had in format 1.
+
+Presumed abort still applies to a migrated transaction: if the coordinator has no decision for it, it counts as aborted.
 """
 
 from __future__ import annotations

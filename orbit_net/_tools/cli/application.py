@@ -1,15 +1,14 @@
 """The table of ``orbit-net`` commands, which lets the help list them without importing them.
 
-A command needs the extra ``cli``, unless its entry in the table has ``is_plain``. The command's module defines one of
-the following:
+A command needs the extra ``cli``, which installs typer, unless its entry in the table sets ``is_plain``. The command's
+module has one of three forms:
 
-``run``
-    a function with typer's annotated parameters, whose docstring is the help. A dataclass parameter becomes one
-    option per field (:class:`ConnectionOptions`). It returns the exit status, or None for 0.
-``app``
-    a :class:`typer.Typer` with several such functions, for a command with subcommands.
-``add_to`` and ``run``
-    for :mod:`argparse`, which needs no extra and loads ten times faster.
+- A single typer command defines ``run``, a function with typer's annotated parameters. Its docstring is the help, and
+  it returns the exit status, or None for 0. A parameter that is a dataclass, such as :class:`ConnectionOptions`,
+  becomes one option per field.
+- A typer command with subcommands defines ``app``, a :class:`typer.Typer` with one such function per subcommand.
+- A command with ``is_plain`` defines ``add_to``, which adds its :mod:`argparse` parser, and ``run``, which gets the
+  parsed options. argparse needs no extra, and loads ten times faster than typer.
 """
 
 import re

@@ -1,8 +1,14 @@
 """Allocates collision-free names and imports within a Python module that is generated from ``.proto`` files.
 
-Names are assigned in order of priority: first the module's classes and their methods (which shadow other names in
-annotations), then the messages, then the generated code's own imports. So stubs and messages keep their expected names,
-and a message called ``Status`` or an RPC called ``float`` causes no conflict.
+A message may be called ``Status`` and an RPC may be called ``float``, although the generated code needs those names
+too. To resolve such a conflict, names are assigned in this order, and whatever comes later is imported under an alias:
+
+1. The module's own classes and their methods. Methods count because, within a class, a method's name shadows the same
+   name in annotations.
+2. The message classes.
+3. The imports and builtins that the generated code itself needs.
+
+So stubs and messages keep the names that their users expect.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Finds Orbit's own ``.proto`` files, which are installed beside their classes in ``orbit_net.proto``.
 
-When a project imports another ``.proto`` file that comes with the compiler, that file's classes are generated into the
-project's output folder. Orbit's files are the exception: generated code refers to their installed classes, because the
-converters and stubs of the cluster layer accept only those.
+Several ``.proto`` files come with the compiler, so that a project can import them. Normally the classes of such a file
+are generated into the project's output folder. Orbit's files are the exception: the generated code refers to the
+classes that are installed in ``orbit_net.proto``, because the converters and stubs of the cluster layer work with those
+classes.
 
 If the project or a descriptor set has its own copy of an Orbit file, that copy takes precedence, and is generated like
 any other file.

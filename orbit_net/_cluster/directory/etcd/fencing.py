@@ -3,10 +3,14 @@
 A token is the revision of the actor's key plus an offset that is stored in the directory. Both numbers only grow, so as
 long as etcd keeps its data, the order of tokens depends on no clock.
 
-Restoring etcd sets both the revision and the offset back, so tokens could repeat. To prevent that, the offset follows
-the wall clock. When a node places or claims an actor, it raises the offset as needed to keep the *level* (the offset
-plus etcd's current revision) close to the time in microseconds. After a restore, the level is behind the clock. The
-next update of the offset therefore lifts the level above every token that was issued before the restore.
+Restoring etcd sets both the revision and the offset back, so tokens could repeat. To prevent that, tokens also follow
+the wall clock. The offset plus etcd's current revision is called the *level*, and no token issued so far exceeds it.
+When a node places or claims an actor, it raises the offset as needed to keep the level close to the current time in
+microseconds.
+
+After a restore, the level is back at the time of the backup, and so is behind the clock. The next claim therefore
+raises the level to the current time. That is higher than every token from before the restore, because those tokens
+followed the clock too.
 """
 
 from __future__ import annotations

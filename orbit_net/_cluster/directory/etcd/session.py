@@ -1,10 +1,12 @@
-"""Reads of the directory that need no round of Raft, and are never older than what this node has already seen.
+"""Reads the actor directory in etcd without consensus, and never returns older data than this node has already seen.
 
-A *serializable* read is served from one etcd member's copy of the keys, so it is a true state of the directory at some
-past revision. To avoid going back in time, each node tracks its *floor*: the highest revision that it has seen in
-responses and watch events about actors. The node accepts the result of a read only if its revision is at least the
-floor at the time when the read was sent. This is session consistency: a node reads its own writes, and its reads are
-monotonic. A read below the floor is discarded, and the node reads again through Raft.
+A *serializable* read is served from one etcd member's copy of the keys, without going through Raft. Its result may be
+stale, but it is a true state of the directory at some past revision.
+
+To avoid going back in time, each node tracks its *floor*: the highest revision that it has seen in responses and watch
+events about actors. Suppose that the floor is 42 when the node sends a read. The node accepts a result of revision 42
+or higher. It discards a result of revision 41, and reads again through Raft. This is session consistency: a node reads
+its own writes, and its reads are monotonic.
 
 A first call
 ------------
@@ -23,11 +25,12 @@ Why a stale read is safe
 checks for itself that it owns the actor, and forwards the call if it does not. After a call was forwarded or has
 failed, the next lookup reads through Raft.
 
-*For claiming an actor*, B has read that the actor's key was attached to B's lease at a past revision, and must know
-that it still is. Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The
-nodes delete it in two ways:
+*For claiming an actor*, which a node does before it activates the actor, a stale read needs more care. Suppose that
+node B reads that the actor's key is attached to B's lease. That was true at a past revision, and B must know that it is
+still true. Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The nodes
+delete the key in two ways, and in neither does B act on a stale read:
 
-1. B's lease ends. B stops using a lease before it can expire, and before B revokes it: see ``Incarnation``.
+1. B's lease ends. By then B has stopped using the lease, whether it expires or B revokes it: see ``Incarnation``.
 2. B releases the actor. etcd's response to the release raises B's floor. If that response was lost, B completes the
    release before it claims the actor again. So each read that B accepts afterwards includes the deletion::
 
@@ -36,10 +39,12 @@ nodes delete it in two ways:
        B  reads from a member at 41          "my lease", but below the floor: discarded
        B  reads through Raft                 A's lease: B forwards the call
 
-This reasoning fails if a third party deletes the key or revokes the lease. That party could be an operator, or a second
-process with B's name. B may then claim the actor on the basis of a read from before the deletion. Reading through Raft
-would have the same risk whenever the response is slow. In both cases, two safeguards limit the harm: B's incarnation
-(its membership under that lease) ends, and B's fencing token is lower than the next owner's.
+This reasoning fails if a third party, such as an operator or a second process with B's name, deletes the key or revokes
+the lease. B may then claim the actor on the basis of a read from before the deletion. Reading through Raft would not
+remove this risk, because the deletion can also happen while a slow response is on its way.
+
+Two safeguards limit the harm of such a deletion. B's incarnation (its membership under that lease) ends, which stops
+B's actors. And B's fencing token is lower than the next owner's, so a store can reject B's writes.
 """
 
 from __future__ import annotations

@@ -4,7 +4,8 @@ A small request can block a node for a long time: a range of keys is read withou
 nested transaction of 60 kB can repeat such a read 3,600 times. If the transaction also writes, it enters the Raft log,
 so it blocks every node, and does so again after each restart.
 
-The cost is checked before the request is proposed to Raft, so the check never changes how a log is applied.
+The cost is checked only before a request is proposed to Raft. A request that is already in the Raft log is never
+rejected for its cost, so the check cannot change the result of applying a log.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ copy of the keys may lag behind the leader's, so the rules avoid depending on st
 - A protected key is recognized by its prefix.
 - A protected lease is recognized by its ID, which comes from a reserved range. It could not be recognized by its keys
   anyway, since a node's lease has none yet when it is granted.
+
+There is one exception. While the protection is being turned on node by node, some nodes still have leases with ordinary
+IDs. So a lease is also protected if a node's stored registration is attached to it.
 """
 
 from __future__ import annotations

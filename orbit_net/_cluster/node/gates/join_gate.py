@@ -1,15 +1,18 @@
-"""Rejects invocations as not executed while a node is not in the actor directory, so that callers try another node.
+"""Rejects invocations while a node is not in the actor directory, so that their callers can try another node.
 
 A node accepts connections and reports its ID even while it is not in the directory. But to look up an actor's owner it
 must wait for the directory, which it may never reach. An invocation that waited for such a lookup would time out, and
-its caller could not know that it has not run.
+its caller could not know that it has not run. A rejection shows that the invocation has not run, so a retry is safe.
 
-Two kinds of invocation are not rejected:
+These invocations are not rejected:
 
 - An invocation that needs no lookup, because the node has cached the actor's owner. The node forwards it even without a
   lease.
 - An invocation from a sender without a node ID, such as ``orbit-net invoke`` or Orbit-RS. Those senders do not retry,
   so the router exempts them.
+- An invocation in the first second after the node's start, if its deadline leaves time to try another node afterwards.
+  It waits for the node to join, and is rejected only if the node has not joined by the end of that second.
+- An invocation that reaches a node which is shutting down and has revoked its lease. The node forwards it.
 """
 
 from __future__ import annotations

@@ -9,10 +9,10 @@ lease and its actors, but no peer can call those actors.
 The idea
 --------
 
-Each node regularly queries each peer (:mod:`.probe`), and records which of its connections fail (:mod:`.evidence`). The
-response to a query reports whether the peer can connect in the opposite direction. So a blocked node learns of the
-fault over the connections that it has opened itself. It then *withdraws* (:mod:`.withdrawal`): it gives its actors to
-its peers (:mod:`.handover`), and keeps running.
+Each node regularly queries each peer (:mod:`.probe`), and records which of its connections fail (:mod:`.evidence`).
+When node C queries node A, the response reports whether A can connect to C. So even if C's port is blocked, C learns of
+the fault, over the connections that C itself has opened. C then *withdraws* (:mod:`.withdrawal`): it gives its actors
+to its peers (:mod:`.handover`), and keeps running.
 
 An example
 ----------

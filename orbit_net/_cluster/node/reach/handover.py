@@ -3,8 +3,9 @@
 The unreachable node itself deactivates each actor, and only then releases it in the directory. Its peers never take an
 actor away. So an actor has one activation at a time, even if the peers are wrong about the node being unreachable.
 
-So that no new actors are placed on it, the node also removes the actor types from its registration in the directory.
-Nodes of every release understand such a registration.
+The node also removes the actor types that its peers can host from its registration in the directory, so that no new
+actors of those types are placed on it. This works with peers of every release, because all of them read the actor types
+from the registration.
 """
 
 from __future__ import annotations

@@ -2,8 +2,9 @@
 
 Every node queries each peer periodically. When A queries B, the query tests whether A can reach B, and the response
 reports whether B can reach A. So an unreachable node learns of the fault over connections that it has opened itself.
-The reports cannot go through the directory instead: if the blocked node is the Raft leader, no other node can write to
-the directory.
+
+Writing these reports to the actor directory instead would not work. The unreachable node may be the Raft leader of the
+directory's store, and then no other node can write to the directory.
 """
 
 from __future__ import annotations

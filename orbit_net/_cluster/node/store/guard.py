@@ -1,13 +1,17 @@
 """Guards a node's state store: actors reach it only while it is known to be the cluster's store.
 
-The guard runs *checks*, which detect a wrong store and a store that has lost data. A check reads the store's identity,
-and compares it with the identities that this node and its peers have recorded. It also reads some *witnesses*: records
-whose version this node knows. A record's version never decreases, so a witness with a lower version proves that the
-store was rolled back.
+The guard runs a *check* every second, which detects two faults:
 
-Checks run every second. A request to the store waits for a new check if the last check is old, or if any request has
-failed since the last check. So after a failover of the store, a check runs before the first request. The node's last
-save before the failover is one of that check's witnesses, so the check notices if the failover has lost it.
+- A wrong store. The check reads the store's identity, a record with the store's random ID. It compares that identity
+  with the identities that this node and its peers have recorded.
+- A store that has lost data. The check reads some *witnesses*: records whose version this node knows, such as those
+  that it has saved last. A record's version never decreases, so a witness with a lower version proves that the store
+  was rolled back.
+
+A request to the store waits for a new check if the last check is over 2 s old, or if any request has failed since the
+last check. Suppose that the store fails over, and that requests or checks fail meanwhile. A check then runs before the
+first request reaches the new primary. The node's last save is one of that check's witnesses, so the check notices if
+the failover has lost that save.
 """
 
 from __future__ import annotations

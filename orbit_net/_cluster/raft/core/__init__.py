@@ -1,10 +1,10 @@
 """The Raft algorithm as a sans-IO state machine: messages and ticks go in, writes and messages come out.
 
 ``raft``, ``log``, ``tracker``, ``quorum``, ``membership`` and ``read_only`` implement the paper and Ongaro's thesis.
-Four modules add to them:
+Three modules add to them:
 
-- ``cluster_id`` lets nodes recognise members of their own cluster.
+- ``cluster_id`` lets nodes recognise members of their own cluster. It also keeps nodes that have lost their disks from
+  starting a second cluster.
 - ``eligibility`` keeps nodes without a durable or complete log out of quorums.
-- ``bootstrap`` keeps nodes that have lost their disks from founding a second cluster.
 - ``rejected_messages`` drops messages that no correct node can have sent.
 """

@@ -4,9 +4,12 @@
        ▲ ◀──denied, leader found───┘ ◀──denied, leader found───┘                 │
        └───────────────────── higher term, majority lost, removed ◀──────────────┘
 
-The driver calls ``step`` for each message and ``tick`` at a steady rate, and afterwards executes the work that
-``ready()`` returns, for as long as ``has_ready`` is true. Sections (§) refer to the extended Raft paper by Ongaro and
-Ousterhout; "thesis" is Ongaro's dissertation.
+The driver, the task that runs this algorithm, calls ``step`` for each message and ``tick`` at a steady rate.
+Afterwards, as long as ``has_ready`` is true, the driver calls ``ready()`` and executes the work that it returns. The
+driver calls ``advance()`` once the writes of that work are in storage.
+
+In this module, sections (§) refer to the extended Raft paper by Ongaro and Ousterhout, and "thesis" is Ongaro's
+dissertation.
 """
 
 from __future__ import annotations

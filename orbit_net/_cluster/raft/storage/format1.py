@@ -1,7 +1,8 @@
 """Reads Raft data directories in the first on-disk format (format 1), to migrate them.
 
-``state`` and ``snapshot`` hold one record each, and the segments ``log-N`` one record for each batch of entries. A
-record is a mark, a length, a CRC-32 and the content. There is no manifest.
+The files ``state`` and ``snapshot`` hold one record each. The segment files ``log-N`` hold one record for each batch of
+entries. A record consists of a magic number, a length, a CRC-32 and the content. Unlike the current format, format 1
+has no manifest file.
 """
 
 from __future__ import annotations

@@ -1,3 +1,1 @@
-"""Two-phase commit as sans-IO state machines for the coordinator and the participants, with their messages and
-records.
-"""
+"""The coordinator and the participants of two-phase commit as sans-IO state machines, with messages and records."""

@@ -4,8 +4,10 @@ A participant logs a yes vote before it sends the vote, together with the state 
 Until the decision arrives, the actor is locked and the transaction is in doubt. If no decision arrives, the participant
 queries the coordinator.
 
-To detect a delayed duplicate of a committed transaction, the participant keeps a bounded history of its commits. It
-rejects a transaction that is older than this history, since that one could be a duplicate too.
+A message may arrive again long after its transaction has committed, and must not apply the transaction a second time.
+To detect such duplicates, the participant keeps a bounded history of its commits. If a transaction is older than
+everything that the history retains, the participant cannot know whether it has committed that transaction. So it votes
+no on the transaction's Prepare, and acknowledges its Commit or Abort without changing any state.
 """
 
 from __future__ import annotations

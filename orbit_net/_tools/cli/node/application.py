@@ -1,5 +1,6 @@
-"""Load a user's application (services, actor classes or a factory) from ``MODULE:OBJECT`` and build its node
-or server.
+"""Loads a user's application from ``MODULE:OBJECT``, and builds the node or server that runs it.
+
+The application consists of services or actor classes, or is a factory.
 """
 
 from __future__ import annotations

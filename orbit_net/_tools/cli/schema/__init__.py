@@ -1,9 +1,15 @@
 """Protobuf descriptors and dynamic messages, for commands that work without generated code.
 
-Descriptors come from server reflection (``reflection``) or from files, as the command line's ``options`` choose.
-``symbols`` indexes their names, ``schema`` looks names up and builds message classes, ``method`` describes a method,
-and ``message_formats`` parses and prints messages. ``proto_text`` prints declarations in ``.proto`` syntax, and
-``template`` builds JSON templates.
+The descriptors come from server reflection or from files. The main modules are:
+
+- ``options`` has the command-line options that choose between those two sources.
+- ``reflection`` fetches descriptors from a server.
+- ``symbols`` lists the names that a descriptor declares.
+- ``schema`` looks names up, and builds message classes.
+- ``method`` describes a gRPC method.
+- ``message_formats`` parses and prints messages.
+- ``proto_text`` prints declarations in ``.proto`` syntax.
+- ``template`` builds JSON templates of messages.
 """
 
 from orbit_net._tools.cli.schema.method import DescribedMethod, find_method
