@@ -25,9 +25,11 @@ Unless a section says otherwise, client and server are separate processes on one
 another machine, even the ratios between cases can differ by much more than the confidence intervals shown here.
 
 The machine's speed drifts, so the cases that a table compares are measured alternately. After a warm-up, each
-*repetition* runs every case for about {seconds:g} s (less for single messages, more for fan-out, server threads and
-most clusters). Each figure is the median of the repetitions. As an exception, the sections on overload, isolation and
-actors finish one row before they start the next.
+*repetition* runs every case once, and each figure is the median of the repetitions. The sections on overload,
+isolation and actors do not alternate: they finish one row before they start the next.
+
+In one repetition, a case runs for about {seconds:g} s. Single messages get less time, and fan-out, server threads and
+most clusters get more.
 
 The tables use this notation:
 
@@ -50,12 +52,13 @@ AMD EPYC cores with CPython 3.11. `make bench` does not repeat these measurement
   on the server and 36 µs on the client.
 - **A local actor call** takes 10 to 19 µs with a bare mailbox.
 - **Start-up:** importing orbit_net's dependencies alone takes as long as grpcio's whole start-up.
-- **A blocking call from one thread:** handing the call to another thread and back takes 103 µs. So even a bare
-  prototype's call costs 1.04 times as much as grpcio's.
+- **A blocking call from one thread** must be handed to the event loop's thread and back, which takes 103 µs. With
+  that hand-over, even a bare prototype's call costs 1.04 times as much as a blocking call of grpcio.
 - **Wide messages:** just listing the values of 200 fields in Python takes twice as long as encoding the message in C.
 
-The floor of a small call also limits the rate of one connection, because a single thread serves the connection on each
-side. Even the bare echo reaches only 28,000 to 38,000 calls a second, so 50,000 are out of reach.
+The floor of a small call also limits the rate of one connection, because a single thread serves the connection on
+each side. Even the bare echo reaches only 28,000 to 38,000 calls a second. So one connection cannot reach the 50,000
+that the Orbit-RS documentation expects at most.
 
 Higher rates need several processes. At about 100 µs for each small call, 100,000 calls a second need 10 to 12 [server
 processes](../grpc/workers.md), each with its own core and connection. The clients need about as many processes.
@@ -189,8 +192,12 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
           microseconds, up to three tags and two labels, and some fields unset.
         - A *vector* has 1,536 floats.
 
-        In the column *one at a time*, the client has one call in flight. In the other columns, it keeps 32 calls in
-        flight for 1 or 20 rows, 8 calls for 100 rows and for vectors, and 2 calls for 1,000 rows.
+        The number of calls that the client keeps in flight depends on the column:
+
+        - 1 call in the column *one at a time*;
+        - 32 calls for replies of 1 or 20 rows;
+        - 8 calls for replies of 100 rows, and for vectors;
+        - 2 calls for replies of 1,000 rows.
 
         The table compares these programs:
 
@@ -280,8 +287,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         - A *warm* transfer is the second of two identical transfers on one connection. The other transfers are the
           first on a connection that is already open.
         - The *16 replies* are requested concurrently.
-        - A *small call beside a stream* shares its connection with a stream down. The column shows the median latency
-          of such calls.
+        - A *small call beside a stream* shares its connection with a stream that the client is downloading. The
+          column shows the median latency of such calls.
         - A percentage is the throughput from the request to the end of the transfer, as a share of the link's rate.
         - The *snapshot* column shows the time to add a Raft member, from connecting until the new member has
           restored the leader's snapshot.""",
@@ -332,9 +339,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         - The *other client* starts a small call every 20 ms, with a deadline of 1 s. Its median latency includes the
           calls that failed, each with the time until it failed.
 
-        Each row is measured once, for at least 1.5 s and at most 15 s. An input may need longer than 1.5 s to take
-        effect, so the measurement continues until one of the abusive client's calls has ended. For inputs whose calls
-        never end, it continues until the server's memory stops growing.
+        Each row is measured once. The measurement lasts at least 1.5 s, and then continues until the input has taken
+        effect, for at most 15 s in all. An input has taken effect when one of the abusive client's calls has ended.
+        If its calls never end, it has taken effect when the server's memory stops growing.
 
         The server's address space (`RLIMIT_AS`) is limited to 1 GiB in the rows marked *1 GiB*. In the other rows, the
         limit is 4 GiB, or a third of the RAM if that is less.
@@ -415,8 +422,10 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         - A *bare write* uses no actor. It saves a record of the same size as an actor's, in the same store.
         - A *stateless call* goes to an actor that saves nothing.
 
-        The last column divides the rate of durable calls by the lower of the two baselines. The key space and etcd
-        each run with one member.""",
+        A durable call does the work of both baselines, so the last column gives its rate as a fraction of the slower
+        baseline's rate.
+
+        The key space and etcd each run with one member.""",
         {
             "bare writes": _rate("bare"),
             "stateless calls": _rate("stateless"),
