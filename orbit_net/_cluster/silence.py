@@ -27,8 +27,8 @@ PINGs must not be too frequent: a server counts the PINGs that come too early, a
 since the previous PING:
 
 - If the server has sent data, a PING cannot be too early. It is sent after the interval.
-- If the server has sent no data, the PING waits for 1.5 times the spacing that such a server requires by default
-  (:class:`PeerKind`), or for the interval if that is longer.
+- If the server has sent no data, the PING could be too early. Each kind of server has a default minimum time between
+  PINGs (:class:`PeerKind`). The PING is sent after 1.5 times that minimum, or after the interval if that is longer.
 
 An example
 ----------

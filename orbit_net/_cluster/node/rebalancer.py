@@ -1,8 +1,10 @@
 """Hands durable actors to a node that joins or returns.
 
 A directory that is based on leases never moves an active actor. After a rolling restart, the node that restarted last
-would therefore host no actors. To even that out, when a peer joins, each node deactivates the actors that rendezvous
-hashing assigns to that peer, and the next call of each actor activates it on that peer.
+would therefore host no actors.
+
+To even out the load, each node reacts when a peer joins: it deactivates the actors that rendezvous hashing assigns to
+that peer. The next call of each such actor activates it on the peer.
 
 A node hands actors to a peer only once for each registration of that peer in the directory, so actors cannot move back
 and forth. If the peer is unreachable or keeps crashing, the handover waits until the peer has recovered.

@@ -1,8 +1,12 @@
 """The protobuf encoding of a batch of commits, without a message object for each of its parts.
 
-With the general codec, a save needs six nested message objects for its request and six for its response. Building them
-takes a sixth of the time of a durable call. This module produces the same bytes without them
-(``tests/cluster/state/test_etcd_wire.py`` compares the two). It assumes that no key is empty.
+With the general protobuf codec, each save in a batch needs six message objects for its request and six for its
+response. This module avoids most of that work. With 64 actors on etcd, it cuts the node's CPU time for a durable call
+by 17 %.
+
+A request is written directly as bytes. They are the same bytes that the general codec writes, provided that no key is
+empty (``tests/cluster/state/test_etcd_wire.py`` compares the two). In a response, most operations have identical
+results, and each distinct result is decoded only once.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The syntax and the parameters of libpq's connection strings (PostgreSQL manual, "Connection Strings").
 
-Error messages never quote a value from the string. If the password is wrongly escaped, a piece of the password could be
-parsed as any other value.
+This module's error messages never quote a parameter's value. The reason is that a wrongly escaped password can be
+split, so that a piece of it is parsed as the value of any other parameter.
 """
 
 from __future__ import annotations

@@ -1,8 +1,13 @@
 """Conversion between transaction messages and the ``orbit.transactions`` protobuf messages.
 
-Each converter has ``to_proto`` and ``from_proto``. A round trip loses only the type of an actor's key (see
-:func:`~orbit_net.transactions.as_text`) and fractions of a millisecond. ``from_proto`` raises
-:class:`~orbit_net.errors.DecodeError`, whose message starts with the path of the invalid field.
+Each converter has ``to_proto`` and its inverse ``from_proto``. For an invalid field, ``from_proto`` raises
+:class:`~orbit_net.errors.DecodeError`, whose message starts with the field's path.
+
+Converting a message to protobuf and back changes only these things:
+
+- An actor's key loses its type, so the integer key 42 becomes ``"42"`` (:func:`~orbit_net.transactions.as_text`).
+- The timeout of a Prepare is rounded up to whole milliseconds.
+- An invalid trace context is dropped.
 """
 
 from __future__ import annotations

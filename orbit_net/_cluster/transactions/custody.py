@@ -1,7 +1,7 @@
 """Hooks by which a cluster node guards, exports and imports the two-phase commit state of a :class:`TransactionNode`.
 
-:class:`Custody` works through private members of the coordinator and of the participants. Those members are private so
-that these operations stay out of the public API.
+The hooks are in a separate class, :class:`Custody`, so that they stay out of the public API. That class therefore
+accesses private members of the node's coordinator and participants.
 """
 
 # ruff: noqa: SLF001

@@ -53,10 +53,15 @@ forwarded. Two rules apply within a trail:
 5. Once an invocation is rejected, the forwarding node also rejects the invocations that arrive behind it. Otherwise
    they would run before the retry of the rejected invocation.
 
-To recognise the path, the forwarding node uses a count that each invocation carries, ``attempts``. The caller's line
-gives the same count to all invocations on one route, and each node that forwards them adds one. Invocations of an actor
-share a trail if they have the same sender, the same count, and the same list of nodes that have declined to host the
-actor. (Callers that use the same gateway may therefore share a trail, which does no harm.)
+The forwarding node recognises the path by a count that each invocation carries, ``attempts``. The caller's line gives
+the same count to all invocations on one route, and each node that forwards them adds one. Invocations of an actor share
+a trail if they agree in all of the following:
+
+- the sender, which is the node or client that they have come from directly;
+- the count;
+- the list of nodes that have declined to host the actor.
+
+Different callers that send through the same node may therefore share a trail, which does no harm.
 
 Separating trails by the count has two purposes:
 
@@ -88,15 +93,16 @@ then given the state that they would have reached if they had existed from the s
 Leaving a detour
 ----------------
 
-A caller that always has an invocation in flight would follow rule 1 for ever, and keep using the old host. So once a
-response has shown that the actor has moved, the line keeps the old route for only ``_DETOUR`` more seconds. It then
-*pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
+After an actor has moved, the route through its old host is a detour. A caller that always has an invocation in flight
+would follow rule 1 for ever, and never leave that detour. So once a response has shown the move, the line keeps the old
+route for only 2 s more (``_DETOUR``). It then *pauses*: it holds new invocations until the sent ones are answered, and
+can then take the new route.
 
-The pause also empties the trails on the old route. It costs only about one round trip, because the held invocations
-would have been queued behind the sent ones anyway.
+The pause also empties the trails on the old route, so rule 4 no longer holds the forwarding nodes to that route. The
+pause costs only about one round trip, because the held invocations would have been queued behind the sent ones anyway.
 
-A slow invocation, such as a long poll, must not prolong the pause. So if no response arrives for ``_PROGRESS`` seconds,
-the line sends the held invocations along the old route after all, and pauses again later.
+A slow invocation, such as a long poll, must not prolong the pause. So if no response arrives for 0.1 s
+(``_PROGRESS``), the line sends the held invocations along the old route after all, and pauses again later.
 
 When a host fails
 -----------------
@@ -106,17 +112,20 @@ invocations stay open for seconds after the actor has a new host. So on evidence
 *overdue*: later ones neither follow them nor wait for them. The evidence depends on the caller:
 
 - For a node, the evidence is that a peer stops without draining, as when the peer's lease ends. The node marks its own
-  invocations to that peer as overdue, and drops its trails to that peer. It also rejects the invocations of other
-  callers that are still queued for forwarding to that peer. The text of those rejections ends in ``UNDRAINED``, which
-  makes the other callers mark their invocations of the actor as overdue too.
-- For a client, the evidence is that its gateway (the node to which it sends the invocations) has gone silent. First an
-  invocation times out there, or a periodic check of the gateway fails. Then no result arrives from that gateway for
-  another 0.2 s. This counts only while some other gateway responds.
+  invocations to that peer as overdue, and drops its trails to that peer.
+
+  The node may also hold invocations of other callers that it has not yet forwarded to that peer. It rejects those with
+  a text that ends in ``UNDRAINED``. A caller that receives this text marks its own invocations of the actor as overdue
+  too.
+- For a client, the evidence is that its gateway (the node to which it sends the invocations) has gone silent. The
+  client suspects a gateway when an invocation times out there, or a periodic check of the gateway fails. If no result
+  arrives from that gateway in the next 0.2 s, the invocations sent to it become overdue. The client applies this rule
+  only while some other gateway responds.
 
 A killed host refuses connections, and remains the actor's host until its lease ends. Meanwhile each invocation is
 retried with a growing backoff. The oldest invocation has failed most often, so its backoff grows longest, and would
 hold up the whole line. To prevent that delay, the line shortens the backoffs: once a later invocation is ready to be
-sent, the earlier ones wait at most ``_BACKOFF_HOLD`` more seconds.
+sent, the earlier ones wait at most 0.2 s more (``_BACKOFF_HOLD``).
 
 What is not ordered
 -------------------
@@ -132,10 +141,12 @@ What is not ordered
 - A turn that has run and is repeated, after a transaction conflict or because its save was based on a stale record. The
   repetition runs after the invocations that have run meanwhile.
 - Invocations that are still unanswered on the old route when a line takes a new route. Rule 3 makes the line wait for
-  their responses, but only for a limited time, because a response may never come. For example, the invocation's node
-  may have failed unnoticed, or the invocation may be a long poll of a method that the caller does not know to be
-  re-entrant. Reaching the time limit does not always break the order: an unanswered invocation that is already in the
-  new host's mailbox still starts before the later ones.
+  their responses, but only for a limited time, because a response may never come. For example, a node may have failed
+  unnoticed. Or an invocation may be a long poll, which has joined the line because the caller does not know that its
+  method is re-entrant.
+
+  Reaching the time limit does not always break the order. An unanswered invocation that is already in the new host's
+  mailbox still starts before the later ones.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """A fast-path codec for the commonest messages of an actor stream: simple invocations and their results.
 
 An invocation nests nine protobuf messages, and building those objects dominates the cost of encoding and decoding it.
-This codec reads and writes the bytes directly. It handles only the canonical layout: each field once, in order, with
-minimal lengths. An invocation must also have none of the fields ``callers``, ``declined`` and ``context``. Any other
-message uses the general codec. Both codecs give the same result (``tests/cluster/actors/links/test_wire_message.py``
-compares the two).
+This codec avoids the objects by reading and writing the bytes directly. It gives the same results as the general
+protobuf codec (``tests/cluster/actors/links/test_wire_message.py`` compares the two).
+
+The fast path handles only the canonical layout: each field once, in order, with minimal lengths. It does not handle an
+invocation with one of the fields ``callers``, ``declined`` and ``context``. Every message that it does not handle goes
+to the general codec.
 
 Counted by cachegrind for client and node together, this codec saves these shares of a whole call's CPU instructions:
 

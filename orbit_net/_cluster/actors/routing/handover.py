@@ -8,11 +8,12 @@ second activation:
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other about the same actor, the node that the hash ranks higher for that actor
    activates it.
-2. A node that would be a stand-in queries every peer. A primary can usually skip the queries, because each response
-   also reports whether the peer is a stand-in for any actor. Once a peer has reported that it is not, the primary stops
-   querying that peer, so a stable cluster soon sends no queries. The primary resumes the queries when the peer asks
-   about one of the primary's actors, since the peer may be about to become a stand-in. It also resumes them when the
-   list of nodes or a node's status changes.
+2. A node that would be a stand-in queries every peer, but a primary can usually skip the queries. Each response reports
+   whether the peer is a stand-in for any actor. Once a peer has reported that it is not, the primary stops querying
+   that peer. So a stable cluster soon sends no queries.
+
+   The primary resumes querying a peer when that peer asks about one of the primary's actors, because the peer may be
+   about to become a stand-in. It resumes querying all peers when the list of nodes or a node's status changes.
 3. When a primary returns, each stand-in deactivates the actors that it has hosted for that primary. By rule 1, the
    primary activates each actor only after that deactivation.
 

@@ -4,8 +4,10 @@ A token is the revision of the actor's key plus an offset that is stored in the 
 long as etcd keeps its data, the order of tokens depends on no clock.
 
 Restoring etcd sets both the revision and the offset back, so tokens could repeat. To prevent that, tokens also follow
-the wall clock. The offset plus etcd's current revision is called the *level*, and no token issued so far exceeds it.
-When a node places or claims an actor, it raises the offset as needed to keep the level close to the current time in
+the wall clock.
+
+The offset plus etcd's current revision is called the *level*. It is an upper bound of all tokens issued so far. When a
+node places or claims an actor, it raises the offset as needed to keep the level close to the current time in
 microseconds.
 
 After a restore, the level is back at the time of the backup, and so is behind the clock. The next claim therefore

@@ -27,8 +27,10 @@ failed, the next lookup reads through Raft.
 
 *For claiming an actor*, which a node does before it activates the actor, a stale read needs more care. Suppose that
 node B reads that the actor's key is attached to B's lease. That was true at a past revision, and B must know that it is
-still true. Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The nodes
-delete the key in two ways, and in neither does B act on a stale read:
+still true.
+
+Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The nodes delete the key
+in two ways, and in neither does B act on a stale read:
 
 1. B's lease ends. By then B has stopped using the lease, whether it expires or B revokes it: see ``Incarnation``.
 2. B releases the actor. etcd's response to the release raises B's floor. If that response was lost, B completes the

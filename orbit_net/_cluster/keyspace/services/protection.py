@@ -1,11 +1,14 @@
 """The rules of a node's ``directory.protected``, which keep clients of the key space from stopping the cluster.
 
-The node that receives a client's request checks it, and then forwards it to the leader in its own name. That node's
-copy of the keys may lag behind the leader's, so the rules avoid depending on stored keys:
+With this setting, only the cluster's nodes may write the cluster's own keys or use the nodes' leases. Those keys and
+leases are called *protected*.
+
+A client's request is checked by the node that receives it. That node then forwards the request to the Raft leader in
+its own name. The node's copy of the keys may lag behind the leader's, so the rules avoid depending on stored keys:
 
 - A protected key is recognized by its prefix.
-- A protected lease is recognized by its ID, which comes from a reserved range. It could not be recognized by its keys
-  anyway, since a node's lease has none yet when it is granted.
+- A protected lease is recognized by its ID, which comes from a reserved range. The keys attached to the lease would not
+  identify it anyway, because a newly granted lease has no keys.
 
 There is one exception. While the protection is being turned on node by node, some nodes still have leases with ordinary
 IDs. So a lease is also protected if a node's stored registration is attached to it.

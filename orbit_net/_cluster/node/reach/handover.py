@@ -3,9 +3,9 @@
 The unreachable node itself deactivates each actor, and only then releases it in the directory. Its peers never take an
 actor away. So an actor has one activation at a time, even if the peers are wrong about the node being unreachable.
 
-The node also removes the actor types that its peers can host from its registration in the directory, so that no new
-actors of those types are placed on it. This works with peers of every release, because all of them read the actor types
-from the registration.
+The node also keeps new actors from being placed on it. Its registration in the directory lists the actor types that it
+hosts, and it removes from that list each type that a peer can host. This works with peers of every release, because all
+of them read that list.
 """
 
 from __future__ import annotations

@@ -8,8 +8,10 @@ The guard runs a *check* every second, which detects two faults:
   that it has saved last. A record's version never decreases, so a witness with a lower version proves that the store
   was rolled back.
 
-A request to the store waits for a new check if the last check is over 2 s old, or if any request has failed since the
-last check. Suppose that the store fails over, and that requests or checks fail meanwhile. A check then runs before the
+Requests to the store must not rely on an outdated check. So a request waits for a new check if the last check is over
+2 s old, or if any request has failed since the last check.
+
+For example, suppose that the store fails over, and that requests or checks fail meanwhile. A check then runs before the
 first request reaches the new primary. The node's last save is one of that check's witnesses, so the check notices if
 the failover has lost that save.
 """

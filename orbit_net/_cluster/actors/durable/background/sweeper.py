@@ -1,14 +1,18 @@
 """Removes the expired receipts of deleted actors, whose results may be personal data.
 
-A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. An actor drops
-expired receipts only when it saves a new receipt of the same sort. For example, it drops expired idempotency keys only
-when it saves a call that has a key. A deleted actor may never be called again, so its last receipts would stay for
-ever.
+A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. A deleted actor still
+has a record in the store, which holds no state but may hold receipts.
+
+An actor drops expired receipts only when it saves a new receipt. For example, it drops the receipts of calls with an
+idempotency key only when it saves another call with a key. A deleted actor may never be called again, so its last
+receipts would stay for ever.
 
 To remove those receipts, the nodes periodically *sweep* the store: they read all of it, a page at a time. If a record
 has no state, and its newest receipt is 24 hours old, the node removes all its receipts. If the actor has a second
-record for receipts (its :mod:`archive`), the node empties that too. The actor's main record stays in the store: see
-:meth:`Receipts.without_results`.
+record for receipts (its :mod:`archive`), the node empties that too.
+
+The actor's main record stays in the store. It keeps the times that the actor needs to reject a very late retry
+(:meth:`Receipts.without_results`).
 
 The store has an index of due reminders, and listing deleted actors there would avoid the scan. That is not done, for
 three reasons:
@@ -22,8 +26,9 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor may have a cached copy of the record. But it stops relying on that copy an hour before a sweep may change
-  the record, and reads the record again for its turns.
+- The actor does not rely on a cached record that a sweep may have changed. An hour before its receipts expire, a
+  deleted actor stops trusting its cache, and reads the record again for its turns. The hour is a margin, in case the
+  clock of the sweeping node is ahead.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::

@@ -4,10 +4,11 @@
 keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new object, and must not get them. The two results
 can be equal, so comparing values cannot distinguish them.
 
-So this module observes the copying itself. Once an object is read with unknown fields, its class gets wrappers around
-the methods that are called to copy an object. Other classes are left as they are. A copy that bypasses the wrapped
-methods does not get the unknown fields. If such a copy replaces the original in the state, the node logs a warning when
-it saves the state.
+So this module observes the copying itself. Once an object is read with unknown fields, the module wraps the methods of
+its class that take part in copying, such as ``__copy__``. Other classes are left as they are.
+
+A copy that bypasses the wrapped methods does not get the unknown fields. If such a copy replaces the original in the
+state, the node logs a warning when it saves the state.
 
 Only :mod:`unknown_fields` uses this module.
 """

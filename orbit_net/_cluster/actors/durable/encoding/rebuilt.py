@@ -1,9 +1,12 @@
 """Marks the objects and arrays that ``upgrade_state`` may have built from tagged ones. No I/O.
 
-A stored member of a union has a *tag* that names its class. ``upgrade_state`` may rebuild such an object, as in
-``{name: value for name, value in card.items()}``. The new object has no tag, and nothing shows which stored object it
-came from, so the tag cannot be restored. Instead, this module marks the new object as rebuilt. When a union's converter
-meets a marked value that it might read as the wrong class, it rejects the value.
+An object in a union field, such as ``Card | Cash``, is stored with a *tag* that names its class. The hook
+``upgrade_state``, which converts old states, may rebuild that object, as in
+``{name: value for name, value in card.items()}``. The new object has no tag, so a ``Card`` could be read as a ``Cash``.
+
+The tag cannot be restored, because nothing shows which stored object the new one came from. Instead, this module marks
+the new object as rebuilt. The union's converter then rejects a marked object if it might read that object as the wrong
+class.
 """
 
 from __future__ import annotations

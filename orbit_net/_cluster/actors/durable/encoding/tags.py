@@ -11,14 +11,16 @@ the tag ``Card`` or ``Cash``. A tag is one of these strings:
 In memory, a tagged value is an instance of a subclass of ``dict``, ``list``, ``str``, ``int`` or ``float``, with the
 attribute ``tag``. A tuple simply stays a tuple.
 
-In a stored record or an invocation's header, all tags of a value form a tree *beside* the value, so a reader that does
-not know tags can ignore them. For example, the tree ``{".payments": ["Card", null]}`` tags the first of two items in
-the field ``payments``. Each node of the tree describes one value, and has one of three forms:
+In a stored record or an invocation's header, the tags are kept *beside* the value, so a reader that does not know tags
+can ignore them. They form a tree that mirrors the value. For example, the tree ``{".payments": ["Card", null]}`` gives
+the tag ``Card`` to the first of two items in the field ``payments``.
+
+A value's tree has one of three forms:
 
 - A string is the value's own tag.
-- An array has a node, or null, for each item of the value.
-- An object can have three sorts of keys. ``is`` holds the value's own tag. A dot followed by a field's name holds the
-  node of that field. ``items`` holds the array of the items' nodes.
+- An array has a tree for each item of the value, or null for an item without tags.
+- An object can have three sorts of keys. The key ``is`` holds the value's own tag. A key that starts with a dot, such
+  as ``.payments``, holds the tree of that field. The key ``items`` holds an array with the tree of each item.
 """
 
 from __future__ import annotations

@@ -4,10 +4,10 @@ Suppose that a node's clock is a year ahead when it schedules a periodic reminde
 reminder is *stranded*: it is not due for a year. The store's index of reminders shows nothing unusual, since a reminder
 may rightly be due in a year.
 
-To detect this case, the nodes keep a *mark* in the record ``#clock``. The mark is the latest clock time at which any
-node has scheduled a periodic reminder, or the retry of a failed reminder. If the mark is more than 10 s in the future,
-the clock has gone back. A node then reads the records of all actors with pending reminders once, to find the stranded
-reminders.
+To detect this case, the nodes keep a *mark* in the record ``#clock``. When a node schedules a periodic reminder, or the
+retry of a failed reminder, it advances the mark to the current time on its clock. So if a node finds the mark more than
+10 s in the future, the clock has gone back. The node then reads the records of all actors with pending reminders once,
+to find the stranded reminders.
 """
 
 from __future__ import annotations

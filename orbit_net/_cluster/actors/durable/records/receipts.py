@@ -5,10 +5,9 @@ has three tables of receipts: ``keys``, ``slots`` and ``retries``.
 
 The table ``keys`` recognises the calls that a program repeats. It has a receipt for each idempotency key.
 
-The table ``slots`` recognises the runtime's own retries. For that purpose, calls are numbered within *slots*, as in
-NFSv4.1 sessions (RFC 8881 §2.10.6). A caller uses a slot for one call at a time, and gives each call in that slot a
-higher sequence number. A new call in a slot shows that the previous call has ended. So the actor keeps only the latest
-receipt of each slot, and not one receipt per call.
+The table ``slots`` recognises the runtime's own retries. A caller sends each call in a *slot*, which carries one call
+at a time, as in NFSv4.1 sessions (RFC 8881 §2.10.6). Each call in a slot has a higher sequence number than the previous
+call, and so shows that the previous call has ended. The actor therefore keeps only the latest receipt of each slot.
 
 Old receipts are dropped, so a missing receipt does not prove that a call is new. Each table therefore keeps a
 *horizon*: the time of the latest receipt that it has dropped. When a retry finds no receipt, the actor compares the
@@ -17,14 +16,18 @@ time of the call's first attempt with the horizon of ``slots``:
 - If the first attempt was sent after the horizon, the call has certainly not been applied, and the retry runs.
 - Otherwise the call may have been applied, and the actor rejects the retry.
 
-First attempts are exempt from that check, because it would reject callers whose clocks are slow. In one rare case,
-however, a first attempt is a duplicate: it was delayed, and its own retry has arrived first and was applied. The table
-``retries`` recognises such a late first attempt. For each slot, it records the last call that was saved by a retry, and
-it keeps its entries much longer than ``slots`` does.
+The first attempt of a call is not compared with that horizon, because the actor would then reject callers whose clocks
+are slow.
 
-The time of a call comes from its caller's clock, and a wrong clock must not affect other callers. So a receipt never
-gets a time that is in the future on the actor's clock. Instead, the actor records by how much that caller's clock is
-ahead (its *lead*), and subtracts the lead from the times of that caller alone.
+The table ``retries`` covers the rare case in which a first attempt is a duplicate. Suppose that the first attempt is
+delayed, and its retry arrives earlier and is applied. The actor records the call's slot and sequence number in
+``retries``, which keeps its entries much longer than ``slots`` does. So the actor recognises the late first attempt
+even after ``slots`` has dropped the receipt.
+
+A receipt in ``slots`` gets its time from the caller's clock, which may be ahead. Dropping such a receipt could move the
+horizon into the future, and the actor would then reject the retries of other callers. So the actor never gives a
+receipt a time later than its own clock shows. Instead, it records by how much the caller's clock is ahead (the caller's
+*lead*), and subtracts the lead from the times of that caller alone.
 """
 
 from __future__ import annotations

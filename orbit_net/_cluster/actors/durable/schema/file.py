@@ -1,7 +1,7 @@
 """The schema file: the schemas of an application's types, as text for version control. No I/O.
 
 The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema takes a
-single line, and is kept only if the current schema has removed or changed a part of it.
+single line. An earlier schema is dropped from the file if a later schema has only added to it.
 
 The file also has one line for each upgrade step (the conversion from one schema version to the next). It further
 records each type's *interface*, chiefly the parameters and results of its public methods, with one line for each part.

@@ -23,9 +23,11 @@ fall into three groups:
 - Any other change is safe, or gets a warning.
 
 Schemas cannot show a change of meaning, such as cents to euros. For such a change, a class raises its
-``schema_version``, and converts old states in its ``upgrade_state`` hook. A later version of the class must not lose
-that conversion. To notice such a loss, :mod:`.upgrade_steps` finds out which fields the hook converts, by calling it
-with placeholders instead of values (:mod:`.step_probe`).
+``schema_version``, and converts old states in its ``upgrade_state`` hook.
+
+Later versions of the class must keep that conversion, because old states may still be stored. To notice a lost
+conversion, :mod:`.upgrade_steps` finds out which fields the hook converts. It does so by calling the hook with
+placeholders instead of values (:mod:`.step_probe`).
 
 An example
 ----------

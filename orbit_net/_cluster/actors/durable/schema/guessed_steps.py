@@ -1,12 +1,12 @@
 """Guesses the upgrade steps that a schema history does not record, and discards wrong guesses. No I/O.
 
-An *upgrade step* is the part of the ``upgrade_state`` hook that converts a state of one version to the next. The
-*schema history* is the store's record of a type's schemas and upgrade steps. :mod:`.upgrade_steps` notices a lost
-conversion by comparing a class with the upgrade steps in that history.
+A node must notice when a class has lost an *upgrade step*: the part of its ``upgrade_state`` hook that converts a state
+of one version to the next. For that purpose the store keeps a *schema history* of each type, which lists the type's
+schemas and upgrade steps. :mod:`.upgrade_steps` compares the class with that history.
 
-Release 0.4.0 records only schemas, and no upgrade steps. For a history that 0.4.0 has written, a node may therefore
-guess one upgrade step: the one that leads to the first version that had a hook. :func:`is_suggested` decides from the
-schemas whether to make that guess.
+A history that release 0.4.0 has written lists only schemas, so a node has to guess the upgrade steps. It guesses at
+most one: if version N was the first to have a hook, the hook probably converted version N - 1 to N.
+:func:`is_suggested` decides from the schemas whether to make that guess.
 
 For example, suppose version 1 had no hook and version 2 had one, both under 0.4.0. A later class that has no hook has
 then probably lost the conversion from version 1 to version 2.
@@ -18,8 +18,8 @@ rejects the records that would need the upgrade step:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
-- This deployment raises the class's version, and the hook does not touch the state when it is called for the guessed
-  upgrade step.
+- This deployment raises the class's version, and the new hook certainly lacks the guessed upgrade step. That is certain
+  if the hook does not touch the state at all when the probe calls it for that step.
 
 Release 0.5.0 makes the same guess, but records it as if a probe had shown the upgrade step. So a node also checks
 whether an upgrade step that 0.5.0 has recorded may be only a guess, and may then discard it too.

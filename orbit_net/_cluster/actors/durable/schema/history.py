@@ -11,15 +11,17 @@ like this::
 The record may also have the field ``steps``. For each earlier version, that field describes the conversion to the next
 version, its *upgrade step* (:class:`UpgradeStep`). Release 0.4.0 drops the field when it writes the record.
 
-An upgrade step lists the fields that it converts. The special value ``"converts":["state"]`` means that it converts
-something, but the fields are unknown. Release 0.5.0 stores that value in two cases, which a reader cannot distinguish:
+The entry of an upgrade step lists the fields that the step converts. If those fields are unknown, the entry has
+``"converts":["state"]`` instead. Release 0.5.0 writes this same entry in two different cases:
 
 - It has seen ``upgrade_state`` perform the upgrade step.
 - It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
 
-So this release adds the mark ``"certain":true`` to such an upgrade step once it has checked the step and decided to
-keep it. A marked upgrade step is never discarded as a wrong guess. Release 0.5.0 drops the mark when it writes the
-record. A schema file needs no mark, because a wrong guess fails the schema check before the file is written.
+Only a guess may be discarded later, so the two cases must be distinguished. Releases after 0.5.0 therefore add the mark
+``"certain":true`` to the entry once they have checked the upgrade step and decided to keep it. A marked upgrade step is
+never discarded as a wrong guess. Release 0.5.0 drops the mark when it writes the record.
+
+A schema file needs no mark, because a wrong guess fails the schema check before the file is written.
 """
 
 from __future__ import annotations

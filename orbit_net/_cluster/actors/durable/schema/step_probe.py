@@ -12,11 +12,15 @@ The idea
 
 A *probe* calls the hook with a dict that has *placeholders* instead of values. The hook can copy and move a
 placeholder. Almost any other use, such as arithmetic or a comparison, raises an exception that ends the call and names
-the placeholder's field. A placeholder cannot notice a few uses, such as ``is None``, so the dict also records which
-fields are looked up. If the hook returns normally, the probe compares the returned dict with the one that it passed in.
+the placeholder's field.
 
-Whether the hook returns or raises, the outcome is an :class:`Effect`. The table gives the effects of some *upgrade
-steps* (the hook's code for one version) on a state with the fields ``balance`` and ``name``:
+If the hook returns normally, the probe finds the changed fields by comparing the returned dict with the original. The
+dict also records which fields the hook has looked up, because a placeholder cannot notice a few uses, such as
+``is None``.
+
+The result of a probe is an :class:`Effect`. Its ``paths`` are the fields that the hook has used, and ``is_complete`` is
+whether the hook ran to its end. The table gives the effects of some *upgrade steps* (the hook's code for one version)
+on a state with the fields ``balance`` and ``name``:
 
 ============================================= ================================ ============================
 The upgrade step                              ``paths``                        ``is_complete``

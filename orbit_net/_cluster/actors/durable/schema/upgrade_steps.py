@@ -2,9 +2,10 @@
 
 An *upgrade step* converts a state of one version to the next. Upgrade step 1 converts version 1 to version 2.
 
-A node must notice when a class has lost an upgrade step that old records need. Types do not show whether an upgrade
-step is needed: cents and euros may both be integers. A record does not show whether an upgrade step has run: zero cents
-are zero euros.
+Suppose that an upgrade step converts a balance from cents to euros, and that a later class loses this step. A node must
+notice the loss, or it would read old balances as euros. Comparing types does not reveal the loss, because cents and
+euros may both be integers. Checking that the hook changes each old record does not work either, because even a correct
+step leaves a balance of zero unchanged.
 
 So a node *probes* each upgrade step: it calls the ``upgrade_state`` hook with placeholders instead of values, and sees
 which fields the hook converts. It records those fields in the type's *schema history* in the store. A field does not
@@ -33,8 +34,12 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
 4. A later class loses upgrade step 2. The history lists no field for that upgrade step, so the loss goes unnoticed, and
    nothing fails.
 
-A probe therefore has three outcomes. It *sees* an upgrade step if the hook uses a field. It *rules out* an upgrade step
-if the hook returns the state without touching it. Otherwise the probe is inconclusive, as for upgrade step 2 above.
+As upgrade step 2 shows, a step may exist although the probe finds no field that it converts. So a probe has three
+possible outcomes:
+
+- It *sees* an upgrade step if the hook uses a field.
+- It *rules out* an upgrade step if the hook returns the state without touching it.
+- In any other case it is inconclusive.
 
 A history that release 0.4.0 has written has no upgrade steps, so a node has to guess them: see :mod:`.guessed_steps`.
 

@@ -3,8 +3,8 @@
 Deadlocks are prevented by wait-die. When a transaction needs a lock that another transaction holds, their ages decide
 how long it waits before it aborts:
 
-- If the holder is younger, the transaction waits for up to 1 s. Even this wait has a limit, because a cycle of waits
-  may also pass through a turn that is in no transaction.
+- If the holder is younger, the transaction waits for up to 1 s. Plain wait-die would wait without a limit. The limit is
+  needed because a deadlock may also involve a turn that belongs to no transaction.
 - If the holder is older, the transaction waits only about 10 ms.
 
 After an abort, the actor that started the transaction (its *root*) ends its turn. If the caller's deadline leaves
