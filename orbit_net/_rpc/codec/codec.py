@@ -129,7 +129,8 @@ class Codec:
     also inside an unknown group. So does each packed enum value, and each run of four packed varints if any in the
     field is longer than a byte. Creating a message costs one element per sixteen fields that its class declares. Other
     packed numbers, strings and bytes are copied in bulk and cost nothing extra. At 100,000, the worst 4 MiB input
-    that was measured takes 170 ms. Messages of up to 32 KiB are not counted.
+    that was measured takes 170 ms. A message is not counted if its size is at most 32 KiB, and at most twice
+    ``max_elements`` bytes.
 
     A rejected message fails its call with RESOURCE_EXHAUSTED.
     """
