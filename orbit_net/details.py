@@ -1,9 +1,13 @@
 """Rich error details: machine-readable messages that accompany a status.
 
-They are sent as one ``google.rpc.Status`` in the ``grpc-status-details-bin`` trailer, as in other gRPC implementations.
-This module has the standard detail types. A handler sends them, and the client reads them::
+This module has the standard detail types, such as :class:`ErrorInfo`. As in other gRPC implementations, a call's
+details travel together as one ``google.rpc.Status``, in the ``grpc-status-details-bin`` trailer.
+
+A handler sends details when it aborts its call::
 
     current_call().abort(Status.NOT_FOUND, "no such colour", details=[ErrorInfo(reason="COLOUR", domain="paint")])
+
+The client reads a detail from the error by its type, and gets None if the error has no detail of that type::
 
     except RpcError as error:
         info = error.detail(ErrorInfo)

@@ -11,9 +11,10 @@ On a server, ``call`` is the :class:`~orbit_net.server.ServerStream` and ``next`
 :class:`grpclib.GRPCError` that escapes the chain becomes the call's status.
 
 On a client, ``call`` is an :class:`~orbit_net.client.OutgoingCall` and ``next`` only *opens* it: ``next`` returns when
-the request headers are queued, and raises if there is no connection. An interceptor cannot wrap the rest of the call.
-It would keep its cancel scopes open while the application's own code runs between sends and receives, which is unsafe
-(PEP 789).
+the request headers are queued, and raises if there is no connection.
+
+A client interceptor cannot wrap the rest of the call, because the application's own code runs between the call's sends
+and receives. The interceptor's cancel scopes would stay open around that code, which is unsafe (PEP 789).
 
 An interceptor that does not reject a call awaits ``next`` exactly once. There is one exception: a client interceptor
 may await ``next`` again to repeat a unary call that has failed. See

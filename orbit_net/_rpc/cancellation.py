@@ -1,7 +1,8 @@
 """Cancels a user's coroutine as asyncio programs expect: once, so that its cleanup can await.
 
-This text describes the cancellation of a server's handler. :class:`Cancellation` cancels a server's background tasks,
-and a client's iterator of request messages, in the same way. It is used only on asyncio.
+:class:`Cancellation` is used only on asyncio. It cancels three kinds of user code, all in the same way: a server's
+handlers, a server's background tasks, and a client's iterators of request messages. The text below uses a handler as
+its example.
 
 The problem
 -----------

@@ -1,7 +1,8 @@
 """Propagates a server call's deadline to the calls that its handler makes.
 
-This module also has :func:`in_steps`, a wrapper that runs a callback whenever a coroutine resumes, and another whenever
-it suspends. Calls use the wrapper to combine the frames that are queued between two awaits into one write.
+This module also has :func:`in_steps`, which is unrelated to deadlines. It wraps a coroutine, and runs one callback each
+time the coroutine resumes and another each time it suspends. Calls use those callbacks to hold back their frames until
+they suspend, so that the frames go out in one write.
 """
 
 from __future__ import annotations

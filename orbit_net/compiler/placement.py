@@ -1,8 +1,9 @@
 """Rewrites the imports of generated protobuf packages so that they are top-level: ``import greeter``.
 
-Normally all generated code is inside one enclosing package, and its modules use relative imports. Without the enclosing
-package, each of its subpackages is a top-level package, so imports between them must become absolute. Imports within
-one top-level package stay relative.
+Normally the output folder is itself a package, and the generated modules in it use relative imports. With
+``orbit-net gen --on-path``, the output folder is on Python's import path instead, so each package in it is a top-level
+package. Imports from one of those packages to another must then become absolute. Imports within one top-level package
+stay relative.
 """
 
 from __future__ import annotations

@@ -20,8 +20,9 @@ runs in two places, so that no request is ever sent on a connection that the ove
   takes the waiting connection. It runs ``__connect__`` itself in two cases:
 
   - No connection is waiting.
-  - A call that is still being opened has not passed ``__connect__`` for the waiting connection, but for an earlier
-    one or for none. That call would otherwise be sent on a connection that was never checked for it.
+  - A connection is waiting, but ``__connect__`` has not accepted it for every call that is being opened. For example, a
+    call's own run of ``__connect__`` has returned an earlier connection, or has failed to connect. That call would
+    otherwise be sent on a connection that was never checked for it.
 
 An example
 ----------

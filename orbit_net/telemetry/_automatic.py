@@ -1,8 +1,9 @@
 """The tracing of ``opentelemetry-instrument`` and of a node's ``telemetry.traces``.
 
-This tracing uses the spans of :class:`Traces`, but adjusts them from the conventions of gRFC A72 to OpenTelemetry's
-conventions for gRPC. Tracing backends need OpenTelemetry's conventions to compute error rates and to group operations,
-and a user who enables tracing in this way has not asked for gRFC A72.
+There are two conventions for the spans of gRPC calls: that of gRFC A72, which :class:`Traces` follows, and
+OpenTelemetry's own. This module adjusts the spans of :class:`Traces` to OpenTelemetry's convention, because tracing
+backends need it to compute error rates and to group operations. A user who enables tracing without writing code has not
+asked for gRFC A72.
 """
 
 from __future__ import annotations

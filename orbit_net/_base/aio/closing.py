@@ -14,8 +14,9 @@ So a descendant waits for the close, as an unrelated task would. If that causes 
 
 - The drain of a server or an ``OrbitNode``, and a close with a grace period, have timeouts of their own. When those
   expire, the drain or close stops waiting for the work.
-- Any other close relies on ``Caller.grace``: after that time, the descendant logs a warning and stops waiting. The time
-  is a fixed 10 s, or 30 s if an actor's descendant closes or drains an ``ActorServer`` or an ``ActorNode``.
+- The close or drain of an ``ActorServer`` or an ``ActorNode`` relies on a time limit in the descendant. An actor's
+  descendant stops waiting after 30 s, and logs a warning.
+- In all other cases, the descendant stops waiting after 10 s (``Caller.grace``), and logs the same warning.
 """
 
 from __future__ import annotations

@@ -8,9 +8,10 @@ The stub's class is not patched, since a fork may have changed it. Instead, when
 starts, this module looks for a sending task that has neither started nor been cancelled. If it finds one, the call
 fails with :class:`ConfigurationError`.
 
-The task that is found cannot belong to another call. The stub does not yield between creating the task and starting to
-iterate, so no other call can run in between. And the task of an earlier call has been cancelled, because the stub
-cancels its task when the iteration fails.
+An unstarted task that this search finds always belongs to the current call, so no other call is failed by mistake:
+
+- The stub does not yield between creating the task and starting to iterate, so no other call can run in between.
+- An earlier call leaves no such task behind, because the stub cancels its task when the iteration fails.
 
 The task is recognised by the name ``_send_messages``. If a fork has renamed that method, its calls are not detected.
 The program still gets a warning, because opening a channel on trio logs one for each imported fork.

@@ -25,9 +25,11 @@ things, and does not say which::
 The first program needs the server to finish, and must learn of an error: cancelling could lose its upload. The second
 is done with the call: waiting could take for ever, since the replies may never end.
 
-:meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting. The
-first row of this table that applies decides. All rows but the last two apply only if the program has ended its request.
-"Read" refers to replies that the program has read after it ended the request.
+:meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting.
+
+The table below has the rules, and the first row that matches applies. The first six rows are for a program that has
+ended its request, as ``end=True`` does. In those rows, "read" counts only the replies that the program has read since
+then.
 
 ======================================== ================== ======================================================
 When the block is left                   Rule               The exit

@@ -9,9 +9,10 @@ JSON has two fallbacks:
 
 - If a compiled JSON writer rejects a message, the message's own class serializes it to bytes. Those bytes are parsed,
   and the compiled writer converts the result.
-- If a class cannot be compiled at all, the library's own JSON conversion is used. Here too the message is first
-  serialized and parsed back. Converting the original message could give a different or invalid value. For example,
-  ``None`` in an int64 field would become ``"None"``.
+- If a class cannot be compiled at all, the class's own ``to_json`` converts the message.
+
+The second fallback also serializes the message and parses it back first. Without that step, ``to_json`` could write a
+different or invalid value. For example, ``None`` in an int64 field would become ``"None"``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Lets a caller count the work of one decoding, and interrupt it. Decoders report to the meter, if one is set.
 
-Work is counted in *units*. A unit is about one field, which takes a quarter of a microsecond and 64 bytes of memory.
-The count has two uses. It estimates the size of the decoded message. And it measures work without a clock, so a caller
-can limit how long a decoder holds the event loop even in tests with virtual time.
+Work is counted in *units*. One unit is the work of decoding about one field, and stands for a quarter of a microsecond
+and 64 bytes of memory. The count has two uses:
+
+- It estimates how much memory the decoded message takes.
+- It lets a caller limit how long a decoder holds the event loop. Since counting needs no clock, that limit also works
+  in tests with virtual time.
 
 :mod:`orbit_net._rpc.reading` sets the meter, and only for large messages. Without a meter, nothing is reported, but the
 limits on a message's elements and memory still apply.

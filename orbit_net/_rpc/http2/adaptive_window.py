@@ -15,15 +15,15 @@ Measure the link, and grant only as much window as fills it. While bulk data arr
 *probe* is the time from that PING to its acknowledgement, together with the bytes that arrive meanwhile. :mod:`.bdp`
 estimates the BDP from the probes.
 
-Servers limit how often a client may ping (gRFC A8), but these PINGs do not violate that limit. A server resets its
-count of too early PINGs whenever it sends DATA, and we send the next PING only after DATA has followed the previous
-acknowledgement.
+These PINGs do not violate a server's limit on how often a client may ping (gRFC A8). A server counts the PINGs that
+come too early, but resets that count whenever it sends DATA. After each acknowledgement we wait for more DATA before we
+send the next PING, so the count never builds up.
 
 The estimated BDP is divided among the streams that have received data during a probe. It is applied in three ways:
 
-- A stream's window grows if the window is what slows the stream down, but not if a slow reader is. We conclude that the
-  window is too small when the reader has consumed bulk data during the probe in which that data arrived, and now waits
-  for more (``_on_starved``).
+- A stream's window grows if the window is what slows the stream down, but not if a slow reader is. The sign of too
+  small a window is a reader that keeps up: it has already consumed bulk data that arrived in the current probe, and
+  waits for more (``_on_starved``).
 - When a reader waits for a large message, the peer gets the credit (the bytes that it may send) for that message in
   parts. So the message does not fill the bottleneck's queue (``_pace``).
 - After a transfer, a SETTINGS frame raises the initial window of all streams, which saves the next transfer a round
@@ -38,14 +38,15 @@ stream has stopped reading. That reader never waits for data, so its window stay
 A reader may stop at any time, and we must then buffer as many bytes as its stream has credit for. To bound that memory,
 each connection has two limits:
 
-- The windows of all streams together may exceed the initial window by at most ``_MAX_GRANTS`` bytes. One stream gets at
-  most a quarter of what the other streams have left of that amount.
-- A raised initial window returns to its configured size when the streams together hold more than ``_MAX_SURPLUS``
-  unread bytes beyond their configured windows.
+- The first limits the growth of single streams' windows. Together they may grow by at most 64 MiB beyond the initial
+  window (``_MAX_GRANTS``). One stream gets at most a quarter of what the other streams have left of those 64 MiB.
+- The second limits the effect of a raised initial window, which lets each stream buffer more than its configured
+  window. When that unread surplus exceeds 8 MiB over all streams (``_MAX_SURPLUS``), the initial window returns to its
+  configured size.
 
-The BDP estimate comes in two sizes. ``link.tight`` is just enough to fill the link, and is used when several streams
-share the link. ``link.ample`` is twice as large, and is used for a stream that is alone, since its excess data can
-delay no other call.
+:mod:`.bdp` provides its estimate in two sizes. The size ``tight`` is just enough to fill the link, and is used when
+several streams share the link. The size ``ample`` is twice as large. It is used for a stream that is alone, since that
+stream's excess data can delay no other call.
 """
 
 from __future__ import annotations

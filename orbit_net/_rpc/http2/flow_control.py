@@ -28,11 +28,15 @@ There is one kind of loan for each deadlock:
 An example
 ----------
 
-A stream has a window of 256 KiB (its ``size``), and the peer sends one message of 1,024 KiB. The table shows the
-stream's counters in KiB, without the few bytes of the message's prefix and of padding. ``available`` is the credit that
-the peer has left, ``unread`` is what the application has not taken yet, and ``lent`` is the loan. A fourth counter,
-``owed``, is credit that is due to the peer but not yet announced, and is 0 here. Each row satisfies
-``available + owed + unread == size + lent``.
+A stream has a window of 256 KiB (its ``size``), and the peer sends one message of 1,024 KiB. The window has four
+counters, which always satisfy ``available + owed + unread == size + lent``:
+
+- ``available`` is the credit that the peer has left.
+- ``owed`` is credit that is due to the peer but not yet announced. It is 0 in each row below, and is not shown.
+- ``unread`` is the data that the application has not taken yet.
+- ``lent`` is the loan.
+
+The table shows the counters in KiB, without the few bytes of the message's prefix and of padding.
 
 ================================================== ========= ====== ==== =====================
 Event                                              available unread lent We send

@@ -2,7 +2,8 @@
 
 ``docs/internals/overload.md`` has the rules, a picture of the queues, and the reason for each number.
 
-- ``start_queue``, ``limits`` and ``adaptive_limit`` decide. They do no I/O, and take the time as an argument.
+- ``start_queue``, ``limits`` and ``adaptive_limit`` decide when a call starts, and whether it is shed. They do no I/O,
+  and take the time as an argument.
 - ``pacer`` drives the start queue from the event loop, and ``work`` times the steps of one call.
 - ``thread_queue`` sheds the calls that have waited too long for a handler thread, by the same rule as the start queue.
 - ``shedding`` has the status of a shed call, and the services that are exempt.

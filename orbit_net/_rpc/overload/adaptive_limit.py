@@ -11,7 +11,8 @@ The idea
 --------
 
 Infer the queue from latency, and then test the inference. The *baseline* is the latency of the fastest call, and any
-latency above it counts as time in the queue. Calls that are far faster than the mean, such as cache hits, are ignored.
+latency above it counts as time in the queue. A call that is far faster than the mean, such as a cache hit, has bypassed
+the queue. It does not set the baseline, and the steps below ignore it.
 
 1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. So a limit on
    concurrency starts only when four signs come together: no call is fast any more, some are slow, several have missed
@@ -26,10 +27,12 @@ latency above it counts as time in the queue. Calls that are far faster than the
 4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a
    quarter and latency has not halved, the backend itself has become slow. The limit ends, and that latency is the new
    baseline.
-5. **Try again.** Suppose that the backend hangs, so that step 4 ends the limit. Without a limit, a long queue builds up
-   at the backend. When the backend recovers, that queue still makes every call late, so the server sees no change, and
-   step 1 does not start a new limit. So if calls keep timing out for four timeouts, the server tries a limit again,
-   provided that a limit has helped that method before.
+5. **Try again.** If calls keep timing out for four times the length of their timeout, the server tries a limit again.
+   It does so only for a method that a limit has helped before.
+
+Step 5 lets the server recover after the backend has hung. During the hang, step 4 ends the limit, and a long queue
+builds up at the backend. When the backend recovers, that queue still makes every call late. The server therefore sees
+no change, and step 1 alone would never start a new limit.
 
 An example
 ----------
@@ -39,8 +42,8 @@ second, with a timeout of 1 s::
 
     t = 0.1    The first call ends. The baseline is 0.1 s.
     t = 1      Calls take 0.55 s, halfway from the baseline to the timeout. From here on they count as slow.
-    t = 1.9    Four calls have timed out, and the fourth had started as one of 100. Calls that took about
-               half as long had started as one of about 50, so the limit starts there.
+    t = 1.9    Four calls have timed out. When the fourth started, 100 calls were running. When the calls that
+               took half as long started, about 50 were running. So the first limit is about 50.
     later      The limit moves between about 20 and 65. Half of the calls are rejected, and the rest are in time.
 
 ``docs/internals/overload.md`` has the reason for each number.

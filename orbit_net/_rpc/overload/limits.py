@@ -27,9 +27,10 @@ Calls with a timeout of 1 s arrive at twice the server's capacity, and a :class:
 
     t = 0       The queue grows, and every call is served.
     t = 2       Calls wait 1 s, and start to expire in the queue.
-    t = 2.25    Calls still expire. From now on a call is shed once it has waited 0.5 s.
-    t = 4.25    The limit has relaxed to 0.6 s. Once four calls in a row nearly miss, it is at least halved.
-    later       The load falls, the queue empties, and the limit is gone.
+    t = 2.25    Calls still expire. From now on a call is shed once it has waited 0.5 s: the wait limit.
+    t = 4.25    The wait limit grows with time, and is now 0.6 s. If four calls in a row nearly miss their
+                deadlines, it is cut to half or less.
+    later       The load falls, the queue empties, and the wait limit is removed.
 
 ``docs/internals/overload.md`` has the reason for each number.
 """

@@ -3,10 +3,12 @@
     if pacer.is_open() or (ticket := await pacer.wait(name, arrived, timeout)):
         await Work(method(), pacer, name)
 
-While the loop is busy, a callback runs once in each of its passes. The callback adds to the *allowance* (the time that
-starting calls may use). If there is allowance, it wakes the next batch of waiting tasks. The callback stops running
-once no work waits, the allowance is full, and handlers have used little of the last pass. So an idle loop has no task,
-timer or callback.
+While the event loop is busy, the pacer runs a callback once in each *pass* (iteration) of the loop. The callback adds
+to the *allowance*, which is the time that starting calls may use. If any allowance is available, the callback then
+wakes the next batch of waiting tasks.
+
+The callback stops running once no work waits, the allowance is full, and handlers have used little of the last pass. So
+the pacer keeps no task, timer or callback on an idle loop.
 
 The callback also stops if all waiting calls are held back by :mod:`.spacing`, which lets them start only at a later
 time. A task then sleeps until the first of those calls may start, and restarts the callback. The task sleeps for at

@@ -16,9 +16,10 @@ overload, each such pass would collect a larger batch for the next.
 The idea
 --------
 
-When a call starts, it reserves (*books*) time on the event loop: as much as the method's recent calls have spent
-computing after an await. The next call of that method waits while more than 30 ms of booked time lie ahead. The calls
-thus start at intervals, and so they also resume at intervals.
+When a call starts, it reserves (*books*) time on the event loop: the average time that the method's recent calls have
+spent computing after an await. The method's bookings line up one after another, as in a calendar. The next call of the
+method waits while the calendar is full for more than 30 ms ahead. The calls thus start at intervals, and so they also
+resume at intervals.
 
 An example
 ----------
@@ -43,8 +44,8 @@ calls' computation anyway. If the prediction is wrong, five bounds limit the har
 - The prediction leaves out the most expensive of the recent calls, so one unusually slow call does not space the
   others.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
-- Spacing stops after 0.25 s, unless the method's calls really compute, and keep the loop about half busy. So spacing
-  soon stops delaying calls that only wait, such as long polls, or calls to a backend that has stopped responding.
+- Spacing soon stops delaying calls that only wait, such as long polls, or calls to a backend that has stopped
+  responding. It lasts only 0.25 s, unless the method's calls really compute and keep the loop at least about half busy.
 """
 
 from __future__ import annotations

@@ -42,8 +42,9 @@ delay:
 - Queued work gets two thirds of the loop's time when other tasks are busy too.
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.
 
-So queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue. ``docs/internals/overload.md``
-has the reason for each number.
+Getting only two thirds of the time makes work take 1.5 times as long, and the two shares multiply. So queued work takes
+at most about 1.5 * 1.5 = 2.25 times as long as without this queue. ``docs/internals/overload.md`` has the reason for
+each number.
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ The idea
 - The duration of the first step is charged to the allowance of :mod:`.start_queue`: the time that starting calls may
   use.
 - The first step that computes after an await gives :mod:`.spacing` the cost of the method.
-- Each step that computes after an await may first have waited for the busy loop. That wait is added to the call's
-  ``lag``. If calls miss their deadlines because of their lag, a :class:`RunningLimit` starts to limit how many of them
-  run concurrently.
+- A step that computes after an await may have had to wait for the busy loop before it could run. The sum of these waits
+  is the call's ``lag``. If calls miss their deadlines because of their lag, the server starts to limit how many of them
+  run concurrently (:class:`RunningLimit`).
 
 The start queue normally delays only the first step. Later steps run when the event loop schedules them. Delaying those
 would change which of a handler's own timeouts fire, and would make the handler hold its locks for longer.

@@ -1,7 +1,10 @@
 """Limits the requests of the built-in methods that anyone may call to 8 KiB.
 
-Those methods are health checks, reflection and the handshake between nodes. If a connection has more than four open
-calls, its calls of these methods also wait their turn while the event loop is busy.
+Those methods are health checks, reflection and the handshake between nodes.
+
+This module also keeps a flood of such calls from holding the event loop, since they bypass the usual overload control.
+On a connection with more than four open calls, they wait their turn while the loop is busy. A health prober has only
+one call open at a time, and so does not wait.
 """
 
 from __future__ import annotations

@@ -4,9 +4,11 @@ This module chooses the loop for each caller. It also stops the loops when the p
 child of a fork.
 
 Nearly all calls use the main loop. But a call would deadlock if it waited for the main loop from that loop's own
-thread, or from a thread for which that loop is waiting. Such a call uses an additional loop. It can come from an
-interceptor, which runs in the loop's thread, or from a finalizer, which runs in whichever thread the garbage collector
-interrupts.
+thread, or from a thread for which that loop is waiting. Such a call uses an additional loop. For example, the caller
+may be:
+
+- an interceptor, which runs in the loop's thread;
+- a finalizer, which runs in whichever thread the garbage collector interrupts.
 
 The servers of the grpcio adapter have a further loop of their own, except under gevent or eventlet.
 """

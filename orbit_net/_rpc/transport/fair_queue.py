@@ -21,8 +21,11 @@ happens to a later piece depends on when it comes:
 
 - Within the window, it runs. Its only cost is reading the stopwatch.
 - After the window and in a later pass, it opens a new window and runs.
-- After the window but still in the same pass, it waits. There are two exceptions: small pieces run for another 40 ms
-  (``_GRACE``), and another 4 KiB of input run however late they come (``_SPARE``).
+- After the window but still in the same pass, it waits.
+
+The last case has two exceptions, which keep light input from waiting. Pieces of up to 512 bytes still run during the
+40 ms after the window (``_GRACE``). And after each window, further pieces of 4 KiB in total may run, however late they
+come (``_SPARE``).
 
 The queue therefore costs little. A loop with short passes runs one extra callback per window, and an idle loop runs
 none. No piece waits for a timer, so input is processed even if the clock is frozen.
@@ -35,9 +38,9 @@ Rounds take the pieces in the order of weighted fair queueing. Each piece gets a
 goes first. If a connection already has pieces waiting, a new piece's tag is normally the tag of the last of them plus
 the new piece's size in bytes. So a connection's backlog delays mostly that connection.
 
-If a connection has no pieces waiting, the tag is the queue's virtual time plus the piece's size. So a small piece
-overtakes large ones. The virtual time is a count of bytes that advances as pieces run, so new pieces cannot overtake an
-old one for ever.
+The queue also keeps a *virtual time*: a count of bytes that advances as pieces run. If a connection has no pieces
+waiting, its new piece's tag is the virtual time plus the piece's size. So a small piece overtakes large ones. But new
+pieces cannot overtake an old one for ever, because their tags rise with the virtual time.
 
 Tags count bytes and not seconds, because the duration of a piece is not known before it has run, and the queue does not
 see when the piece ends.

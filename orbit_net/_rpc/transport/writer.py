@@ -6,8 +6,9 @@ has not accepted.
 
 - The connection has at most two open streams, and has read something since its last write. Writing inline saves waking
   the task.
-- The connection is busy, and the task has been woken but has not run yet. Whenever half of the open streams (at most
-  32) have output, that output is written inline. So the peer can start on it before the rest of the batch is ready.
+- The connection is busy, and the task has been woken but has not run yet. The queued output is then written inline as
+  soon as half of the open streams have some, or 32 streams if that is fewer. So the peer can start on that output
+  before the rest of the batch is ready.
 """
 
 from __future__ import annotations

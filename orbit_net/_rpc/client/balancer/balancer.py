@@ -7,10 +7,14 @@
 A call waits in at most one queue.
 
 - If no backend is available, the call waits in the :class:`PickQueue`. The policy picks for it again when a backend or
-  the resolver's result changes. Only a wait-for-ready call waits there if all backends have failed, or if the resolver
-  has failed and there is no backend. Any other call then fails.
+  the resolver's result changes.
 - If the picked backend has no free stream, the call waits in the queue of that backend's subchannel. The policy picks
   for it again if the connection fails or the backend is removed.
+
+Two failures end a call instead of letting it wait in the :class:`PickQueue`, unless the call is wait-for-ready:
+
+- All backends have failed.
+- The resolver has failed, and there is no backend.
 
 The balancer never awaits while it picks a backend or handles a change of state. Work that has to wait runs in
 background tasks: the timers, the resolver, health checks and load report streams.

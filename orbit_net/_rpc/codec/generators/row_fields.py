@@ -11,9 +11,11 @@ The generated code uses these variables:
 - ``cost`` adds up the row's memory in blocks of 64 bytes, exactly as the general decoder would count it. It exists only
   in a loop that counts memory.
 
-The code does not check each length against the end of its message. The position only grows, so a single comparison
-after the last field is enough: a position beyond the end is an overrun, and one before the end means an unread field.
-``row`` has one extra byte after the row's own, so reading the next tag needs no check either.
+For speed, the code does not check each field's length against the end of its message. It compares ``at`` with the end
+only once, after the last field. That is enough because ``at`` only grows: if it is beyond the end, a field has overrun
+the message, and if it is before the end, a field is unread.
+
+Reading the next tag needs no bounds check either, because ``row`` has one extra byte after the row's own bytes.
 """
 
 from __future__ import annotations

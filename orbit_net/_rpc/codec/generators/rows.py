@@ -16,10 +16,11 @@ Three rules ensure that a program cannot tell which of the two has decoded a row
 
 - The loop raises no error of its own. An invalid row is a miss, so the general decoder raises the error.
 - A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
-- The loop charges the same memory to the budget (:class:`~orbit_net._rpc.codec.runtime.Blocks`) as the general decoder,
-  and reports the same work to :mod:`orbit_net._rpc.codec.meter`. But the loop does so for a batch of rows together. If
-  a batch exceeds the budget, the loop discards the batch. The general decoder then reads those rows again, and so it is
-  the general decoder that reaches the limit and raises the error.
+- The loop counts memory and work exactly as the general decoder does. It charges the memory to the budget
+  (:class:`~orbit_net._rpc.codec.runtime.Blocks`), and reports the work to :mod:`orbit_net._rpc.codec.meter`.
+
+Unlike the general decoder, the loop charges and reports a whole batch of rows together. If a batch exceeds the budget,
+the loop discards the batch. The general decoder then reads those rows again, reaches the limit, and raises the error.
 
 An example
 ----------

@@ -18,9 +18,11 @@ states:
 - *Free*: neither of the conditions below holds, and the budget has no effect.
 - *Crowded*: the requests hold more than the budget. With the default budget, half of the process's memory must be in
   use as well. Large messages then wait, and a call whose large message has stopped arriving is ended.
-- *Danger*: nine tenths of the process's memory are in use, and the requests may hold more than the budget. (If the
-  configured budget is below the default one, the default counts here.) The server then ends calls, starting with those
-  of the connection that holds the most.
+- *Danger*: nine tenths of the process's memory are in use, and a worst-case estimate of the requests' memory exceeds
+  the budget. The server then ends calls, starting with those of the connection that holds the most.
+
+A small configured budget does not bring *danger* sooner: for that state, the estimate must exceed the default budget
+too.
 
 An example
 ----------
@@ -48,17 +50,19 @@ each group, it starts with the connection whose requests hold the least memory. 
 1. The message fits the budget, because memory was freed.
 2. The other requests of the message's connection hold at most 1/32 of the budget, and the *reserve* is not used up. The
    reserve is an extra half of the budget, kept for this rule so that one greedy client does not delay the others.
-3. No message that was admitted earlier is still making progress, so this rule admits one message at a time. It prevents
-   a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
+3. No other admitted message is in progress, so this rule admits one message at a time. A message is in progress until
+   its handler gets it. But a message that is still arriving one second after its admission no longer counts.
 
-That deadlock does not normally arise when it is the handlers that hold the memory, because handlers free their requests
-without further input. So rule 3 is suspended while the handlers of other calls hold more than half of the budget. There
-are two exceptions, in which rule 3 still applies:
+Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
+Memory that handlers hold normally causes no such deadlock, because handlers free their requests without further input.
+So rule 3 is suspended while the handlers of other calls hold more than half of the budget.
 
-- The budget is the default one, and less than 80% of the process's memory is in use. The reason is that the handler of
-  an idle stream may never free its memory.
-- The waiting message is no larger than the previous message of its call, which the handler drops when it gets the new
-  one.
+Even then, rule 3 still admits a message in two cases:
+
+- The process has memory to spare: less than 80% is in use, and the budget is the default one. Without this exception,
+  the message could wait for the handler of an idle stream, which may never free its memory.
+- The message needs no additional memory, because it is no larger than the previous message of its call. The handler
+  drops the previous message when it gets the new one.
 
 Danger
 ------
@@ -77,9 +81,13 @@ new survey for each batch would keep the event loop busy, and a client could rep
 The cost
 --------
 
-The budget keeps no account for a small message. Readers and decoders only report how many bytes they have handled.
-After every 64 KiB to 16 MiB of reported bytes, depending on how much memory is left, the budget checks how much memory
-the process uses. A survey runs only if the process is filling up, or if the requests may exceed a configured budget.
+A survey visits every call, so a *free* server runs one only when a cheaper check shows a need. The cheaper check reads
+how much memory the process uses. A survey follows only if the process is filling up, or if the requests may exceed a
+configured budget.
+
+To trigger that check, readers and decoders report how many bytes they have handled. The check runs after every 64 KiB
+to 16 MiB of reported bytes: the less memory is left, the more often. Apart from these reports, the budget does no
+bookkeeping for a small message.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Loads a user's application from ``MODULE:OBJECT``, and builds the node or server that runs it.
 
-The application consists of services or actor classes, or is a factory.
+``OBJECT`` is usually a service, an actor class or a list of these, or a function that returns them.
 """
 
 from __future__ import annotations
