@@ -28,8 +28,8 @@ The machine's speed drifts, so the cases that a table compares are measured alte
 *repetition* runs every case once, and each figure is the median of the repetitions. The sections on overload,
 isolation and actors do not alternate: they finish one row before they start the next.
 
-In one repetition, a case runs for about {seconds:g} s. Single messages get less time, and fan-out, server threads and
-most clusters get more.
+In one repetition, a case runs for about {seconds:g} s. The cases that only encode or decode a message get less time.
+Fan-out, server threads and most cluster benchmarks get more time.
 
 The tables use this notation:
 
@@ -57,10 +57,10 @@ AMD EPYC cores with CPython 3.11. `make bench` does not repeat these measurement
 - **Wide messages:** just listing the values of 200 fields in Python takes twice as long as encoding the message in C.
 
 The floor of a small call also limits the rate of one connection, because a single thread serves the connection on
-each side. Even the bare echo reaches only 28,000 to 38,000 calls a second. So one connection cannot reach the 50,000
-that the Orbit-RS documentation expects at most.
+each side. Even the bare echo reaches only 28,000 to 38,000 calls a second. The Orbit-RS documentation expects up to
+50,000 on one connection, which is therefore out of reach.
 
-Higher rates need several processes. At about 100 µs for each small call, 100,000 calls a second need 10 to 12 [server
+Higher rates need several processes. A small call takes about 100 µs. So 100,000 calls a second need 10 to 12 [server
 processes](../grpc/workers.md), each with its own core and connection. The clients need about as many processes.
 
 ## Reloading nginx
@@ -305,9 +305,11 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "overload": (
         "Overload",
-        """Calls arrive at random times, at 0.8, 2 or 5 times the server's capacity, whether or not earlier calls
-        have been answered. The percentages are *goodput*: the rate of replies that arrive within their deadline of
-        1 s, as a share of the capacity. Each load runs for 2 s, and is then measured once for 8 s.
+        """The server gets a *load* of 0.8, 2 or 5 times its capacity. Calls arrive at random times, whether or not
+        earlier calls have been answered. Each load runs for 2 s, and is then measured once for 8 s.
+
+        The percentages are *goodput*: the rate of replies that arrive within their deadline of 1 s, as a share of the
+        server's capacity.
 
         A sleep stands in for the work of a call. The capacity is computed from that sleep alone, without the
         runtime's own cost. There are three workloads:
@@ -339,9 +341,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         - The *other client* starts a small call every 20 ms, with a deadline of 1 s. Its median latency includes the
           calls that failed, each with the time until it failed.
 
-        Each row is measured once. The measurement lasts at least 1.5 s, and then continues until the input has taken
-        effect, for at most 15 s in all. An input has taken effect when one of the abusive client's calls has ended.
-        If its calls never end, it has taken effect when the server's memory stops growing.
+        Each row is measured once, for 1.5 to 15 s. Within that range, the measurement stops as soon as one of the
+        abusive client's calls has ended. For an input whose calls never end, it stops when the server's memory no
+        longer grows.
 
         The server's address space (`RLIMIT_AS`) is limited to 1 GiB in the rows marked *1 GiB*. In the other rows, the
         limit is 4 GiB, or a third of the RAM if that is less.
@@ -404,8 +406,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "web-client": (
         "Calling over HTTP/1.1",
-        """The table shows the client's CPU time per Connect call to an orbit_net server. The headers and the
-        message are those of the previous section, but the message is encoded as binary protobuf instead of JSON.""",
+        """The table shows the client's CPU time per Connect call to an orbit_net server. Each call has a string
+        of 100 bytes, encoded as binary protobuf, and new `traceparent` and `x-request-id` headers.""",
         {title: _relative(work, ["cpu_us"]) for title, work in _WEB.items()},
     ),
     "memory": (
