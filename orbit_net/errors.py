@@ -45,7 +45,8 @@
 So it is also true for a message above a size limit (RESOURCE_EXHAUSTED), although a retry of that call would fail
 again.
 
-Exceptions of anyio, ssl and the operating system never escape the package: they are the ``__cause__`` of one of these.
+Exceptions of anyio, ssl and the operating system never escape the package: they become the ``__cause__`` of an
+``OrbitError``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Ready-made interceptors. :mod:`orbit_net.interceptor` explains how to write your own.
 
-On a server, list them in this order, outermost first: :class:`CallLogging`, :class:`DefaultDeadline`,
+On a server, list the interceptors in this order, outermost first: :class:`CallLogging`, :class:`DefaultDeadline`,
 :class:`BearerAuthentication`, :class:`ConcurrencyLimit`, :class:`Validation`, and then the application's own.
 """
 

@@ -27,9 +27,9 @@ A handler runs in two nested scopes::
         with inner:      # becomes a shield once the handler has got its CancelledError
             await handler(call)
 
-Cancelling ``outer`` lets anyio choose the moment, so the handler's own shields are respected. As soon as the exception
-is on its way, ``inner`` becomes a shield, and later awaits no longer see ``outer``. If the cleanup takes too long,
-``inner`` is cancelled too, and then every await fails.
+Cancelling ``outer`` lets anyio choose when to raise the CancelledError, so the handler's own shields are respected. As
+soon as the exception is on its way, ``inner`` becomes a shield, and later awaits no longer see ``outer``. If the
+cleanup takes too long, ``inner`` is cancelled too, and then every await fails.
 
 To change the shield at the right moments, :class:`Cancellation` puts itself between the task and the handler's
 coroutine. It thus runs before and after each *step*, which is the handler's code from one await to the next.
@@ -52,8 +52,9 @@ expired   the cleanup has taken too long              true           false      
 that this class has nothing more to do for the delivery: asyncio raises the exception when the task next runs.
 
 In *pending*, ``inner`` is not a shield, with one exception. Suppose that one of the handler's own scopes, such as a
-timeout, was cancelled just before the call was. That scope must catch its own CancelledError, but anyio lets it do so
-only while a shield hides the cancelled ``outer``. So ``inner`` becomes a shield for that one step.
+timeout, is cancelled, and the call is cancelled just afterwards. The handler's scope must catch its own CancelledError.
+But anyio lets the scope catch it only while a shield hides the cancelled ``outer``. So ``inner`` becomes a shield for
+that one step.
 
 The transitions between the states are:
 

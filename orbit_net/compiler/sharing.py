@@ -3,10 +3,12 @@
 All ``.proto`` files of one proto package are generated into one Python module. So two runs of the compiler with
 different ``.proto`` files may write the same module, and the second must not drop the classes of the first.
 
-To prevent such a loss, the header of each module lists the ``.proto`` files that it was generated from. If the header
-lists files that the current run was not given, the compiler finds those files as it would find imports. It then
-generates the module from both sets of files. So every run writes the same text for the module, and the folder needs no
-record besides these headers.
+To preserve the classes of earlier runs, the header of each module lists the ``.proto`` files that it was generated
+from.
+
+If a header lists files that the current run was not given, the compiler finds those files as it would find imports. It
+then generates the module from both sets of files. So every run writes the same text for the module, and the folder
+needs no record besides these headers.
 """
 
 from __future__ import annotations

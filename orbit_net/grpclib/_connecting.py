@@ -11,8 +11,8 @@ later connection. Neither behaviour may bypass the program's check.
 The idea
 --------
 
-A channel without overrides leaves connecting to the native channel. With an override, the program's ``__connect__``
-runs in two places, so that no request is ever sent on a connection that the override has not accepted:
+A channel without overrides leaves connecting to the native (orbit_net) channel. With an override, the program's
+``__connect__`` runs in two places, so that no request is ever sent on a connection that the override has not accepted:
 
 - Before each call, in an interceptor. As in grpclib, ``__connect__`` runs in the caller's context, and any exception
   goes to the caller. The new connection then waits until the native channel takes it.

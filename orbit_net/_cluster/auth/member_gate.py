@@ -2,8 +2,10 @@
 
 A peer is a member if it is authenticated as a node *and* that node belongs to the cluster. Both conditions are needed.
 Without authentication, any peer could put a node's name in a header or message. And authentication alone would admit
-clients and removed nodes, which have valid credentials too. If the cluster has no ``ClusterSecurity``, the name that a
-peer gives is accepted without authentication.
+clients and removed nodes, which have valid credentials too.
+
+There is one exception: in a cluster without ``ClusterSecurity``, the name that a peer gives is accepted without
+authentication.
 
 To use the check, a service only has to give :class:`MemberGate` a function that returns whether a node belongs to the
 cluster.

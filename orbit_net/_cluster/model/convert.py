@@ -1,6 +1,6 @@
 """Protobuf converters for actor keys and references, node IDs, timestamps, leases and node descriptions.
 
-Each has ``to_proto`` and its inverse ``from_proto``. For a missing or invalid field, ``from_proto`` raises
+Each converter has ``to_proto`` and its inverse ``from_proto``. For a missing or invalid field, ``from_proto`` raises
 :class:`~orbit_net.errors.DecodeError`, whose message starts with the field's path, such as
 ``NodeInfoProto.lease.expires_at``.
 

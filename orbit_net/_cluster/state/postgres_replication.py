@@ -5,9 +5,11 @@ if its wait for the standby is cancelled, its server process is terminated, or t
 like any others, and a failover would lose them.
 
 PostgreSQL replicates its WAL in order. Suppose that transaction 90 has already finished when transaction 100 takes its
-snapshot. Once the standby has confirmed the commit of 100, it must also have 90. So this module keeps the snapshots of
-the node's latest confirmed commits. A row is certainly on the standby if the transaction that wrote it (the row's
-``xmin``) is one of those commits, or had finished in one of their snapshots.
+snapshot. Once the standby has confirmed the commit of 100, it must also have 90.
+
+So this module keeps the snapshots of the node's latest confirmed commits. A row's ``xmin`` names the transaction that
+wrote the row. The standby certainly has the row if that transaction is one of the confirmed commits, or had finished in
+one of their snapshots.
 
 Transaction IDs are compared only within one run of a server: after a restore or a failover they may be used again.
 """

@@ -7,9 +7,10 @@
      └─ BACKOFF ◀──────────┘        any of these four ──▶ FAILED ─────┘
 
 This module's :class:`Call` holds the state. The application uses a :class:`~orbit_net.client.ClientStream`, which
-encodes and decodes messages on top of a ``Call``. ``ClientStream`` reads the fields of the ``Call``, but changes them
-only through methods. There are two exceptions: it assigns ``owned`` and ``finalizer`` directly. Those two fields
-determine what closes the call.
+encodes and decodes messages on top of a ``Call``.
+
+``ClientStream`` reads the fields of the ``Call``, but changes them only through methods. There are two exceptions: it
+assigns ``owned`` and ``finalizer`` directly. Those two fields determine what closes the call.
 
 Leaving a call before its status
 --------------------------------
@@ -46,10 +47,11 @@ otherwise                                None               cancels the call
 
 If the call has a deadline, the exit waits until that deadline instead of 30 s.
 
-The shorter waits start when a further reply arrives during the exit. Such a reply shows that the program has left in
-the middle of the response, and not after its last message. In the second example, suppose that the server sends a
-further reply 50 ms after the ``break``. The exit discards it, waits 0.1 s more in case the status follows, and then
-cancels the call.
+The table's waits of 2 s and 0.1 s start when a further reply arrives during the exit. Such a reply shows that the
+program has left in the middle of the response, and not after its last message.
+
+For example, a program leaves its ``async for`` with ``break``, and the server sends a further reply 50 ms later. The
+exit discards that reply, waits 0.1 s more in case the status follows, and then cancels the call.
 
 Programs rely on these rules and their timers, so they must not change. ``docs/internals/architecture.md`` has all the
 ways in which a call ends, also on the server.

@@ -3,9 +3,9 @@
 Other libraries' parsers do not count their work, so this module reports on their behalf:
 
 - For the pure-Python parser of a known protobuf library, it reports an estimate, based on the message's size.
-- Any other parser is treated as the program's own code, which may need to run in the event loop's thread. So this
-  module notifies the meter that such code is about to run. One example is a betterproto class that overrides ``parse``
-  or ``__post_init__``. Another is a parser in C, which holds the GIL and so would gain nothing from another thread.
+- Any other parser stays in the event loop's thread: this module notifies the meter that the program's own code is about
+  to run. The parser may really run such code, as with a betterproto class that overrides ``parse`` or
+  ``__post_init__``. Or it may be a parser in C, which holds the GIL and so would gain nothing from another thread.
 
 Nothing is reported for orbit_net's own parser, which counts its work itself.
 """

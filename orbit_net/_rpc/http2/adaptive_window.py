@@ -3,10 +3,11 @@
 The problem
 -----------
 
-A stream moves at most one window per round trip. On a link of 100 Mbit/s with a round trip of 100 ms, 1.25 MB must be
-in flight to keep it busy, and the default window of 256 KiB would use a fifth of it. A window that is always large is
-no answer: the excess waits in the bottleneck's queue, where it delays every small call, and a reader that stops would
-leave us holding all of it.
+A stream moves at most one window per round trip. Suppose that a link has 100 Mbit/s and a round trip of 100 ms. To keep
+that link busy, 1.25 MB must be in flight. The default window of 256 KiB would use only a fifth of the bandwidth.
+
+A window that is always large has two faults of its own. The excess data waits in the bottleneck's queue, where it
+delays every small call. And if a reader stops, we have to buffer a whole window of data.
 
 The idea
 --------
@@ -21,8 +22,8 @@ send the next PING, so the count never builds up.
 
 The estimated BDP is divided among the streams that have received data during a probe. It is applied in three ways:
 
-- A stream's window grows if the window is what slows the stream down, but not if a slow reader is. The sign of too
-  small a window is a reader that keeps up: it has already consumed bulk data that arrived in the current probe, and
+- A stream's window grows if its reader keeps up, which shows that the window is too small. A slow reader's window does
+  not grow in this way. A reader keeps up if it has already consumed bulk data that arrived in the current probe, and
   waits for more (``_on_starved``).
 - When a reader waits for a large message, the peer gets the credit (the bytes that it may send) for that message in
   parts. So the message does not fill the bottleneck's queue (``_pace``).
@@ -31,9 +32,11 @@ The estimated BDP is divided among the streams that have received data during a 
 
 The last two apply only to a link whose round trip is at least 5 ms.
 
-For example, a client on the link above reads a stream of small messages. The first 32 KiB start a probe. The reader
-consumes all 256 KiB of its window and waits for more, so the window grows towards the estimate. The reader of a second
-stream has stopped reading. That reader never waits for data, so its window stays at 256 KiB.
+For example, a client reads a stream of small messages over a fast link with a long round trip. The first 32 KiB start a
+probe. The reader consumes all 256 KiB of its window and waits for more, so the window grows towards the estimate.
+
+Suppose that the reader of a second stream has stopped reading. That reader never waits for data, so its window stays at
+256 KiB.
 
 A reader may stop at any time, and we must then buffer as many bytes as its stream has credit for. To bound that memory,
 each connection has two limits:

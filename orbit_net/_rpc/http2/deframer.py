@@ -2,8 +2,10 @@
 
 A message may span frames, and a frame may hold many messages. A message that lies within one frame and has arrived in
 one read is sliced out of the received bytes. The parts of any other message are copied, as they arrive, into a buffer
-that becomes the message. Joining the parts at the end instead would need twice the memory, and for a message of
-megabytes the resulting page faults would cost more than the rest of the call.
+that becomes the message.
+
+Joining the parts at the end instead would need twice the memory. For a message of megabytes the resulting page faults
+would cost more than the rest of the call.
 """
 
 from __future__ import annotations

@@ -4,8 +4,10 @@ The problem
 -----------
 
 A peer may send only as many bytes as we have granted: its *credit*. Each DATA frame uses credit in two windows, that of
-its stream and that of the connection. We return the credit when the application takes a message, and not when the bytes
-arrive. So a slow reader stops its sender, and the windows bound our memory. That rule alone has two deadlocks:
+its stream and that of the connection.
+
+We return the credit when the application takes a message, and not when the bytes arrive. So a slow reader stops its
+sender, and the windows bound our memory. That rule alone has two deadlocks:
 
 1. A message is larger than its window. The application cannot take it until all of it has arrived, and the rest cannot
    arrive until credit is returned.
@@ -19,11 +21,11 @@ We *lend* credit beyond a window's size, but only while a task waits for a messa
 the application consumes bytes, they first repay the loan, and only the remainder is returned to the peer as new credit.
 There is one kind of loan for each deadlock:
 
-1. :meth:`FlowControl.lend` lends enough for the rest of the awaited message. The waiting task will take that message,
-   so this loan cannot pile up unread data.
-2. :meth:`FlowControl.relieve` extends the connection's window whenever it is exhausted. The streams that are not being
-   read can use this credit too, but each only up to its own window. So the streams' windows bound the unread data, and
-   the connection's window does not.
+1. :meth:`FlowControl.lend` handles a message that is larger than its window: it lends enough for the rest of that
+   message. The waiting task will take that message, so this loan cannot pile up unread data.
+2. :meth:`FlowControl.relieve` handles unread streams that fill the connection's window: it extends that window whenever
+   it is exhausted. The streams that are not being read can use this credit too, but each only up to its own window. So
+   the streams' windows bound the unread data, and the connection's window does not.
 
 An example
 ----------

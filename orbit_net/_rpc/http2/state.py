@@ -5,9 +5,9 @@ are::
 
     OPEN → DRAINING → CLOSED
 
-The client and the server each have their own table of transitions between these phases, because only clients open
-streams: a server's GOAWAY stops new streams, while a client's changes nothing (RFC 9113 §6.8). A transition that is not
-in the table is illegal.
+The client and the server each have their own table of transitions between these phases. The tables differ because only
+clients open streams. So a server's GOAWAY stops new streams, but a client's GOAWAY changes nothing (RFC 9113 §6.8). A
+transition that is not in the table is illegal.
 
 A new stream may cross a draining server's first GOAWAY::
 

@@ -15,9 +15,14 @@ latency above it counts as time in the queue. A call that is far faster than the
 the queue. It does not set the baseline, and the steps below ignore it.
 
 1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. So a limit on
-   concurrency starts only when four signs come together: no call is fast any more, some are slow, several have missed
-   their deadlines, and concurrency has grown meanwhile. An outage, a long poll or a long tail of latencies does not
-   show all four.
+   concurrency starts only when four signs come together:
+
+   - No call is fast any more.
+   - Some calls are slow.
+   - Several calls have missed their deadlines.
+   - Concurrency has grown meanwhile.
+
+   An outage, a long poll or a long tail of latencies does not show all four signs.
 2. **Rule out a jump.** A call in a queue is slow because many calls are ahead of it. If a call is much slower than the
    number of running calls can explain, the backend itself has suddenly slowed. That call's latency becomes the new
    baseline, and no limit starts.

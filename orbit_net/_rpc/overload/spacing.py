@@ -34,9 +34,11 @@ The 100 calls of ``render`` arrive together, and earlier calls have shown that e
 The cost
 --------
 
-Spacing is the only rule under which a call waits although the loop may be idle, and the only one that predicts a call's
-cost from earlier calls. If the prediction is right, the wait costs little: the call would have waited for the other
-calls' computation anyway. If the prediction is wrong, five bounds limit the harm:
+Spacing is the only rule of overload control under which a call waits although the loop may be idle. It is also the only
+one that predicts a call's cost from earlier calls.
+
+If the prediction is right, the wait costs little: the call would have waited for the other calls' computation anyway.
+If the prediction is wrong, five safeguards limit the harm:
 
 - Only calls of the same method wait, and spacing rejects none of them.
 - The predicted cost covers only the first step in which a call computes after an await. So a method that computes for
@@ -45,7 +47,8 @@ calls' computation anyway. If the prediction is wrong, five bounds limit the har
   others.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
 - Spacing soon stops delaying calls that only wait, such as long polls, or calls to a backend that has stopped
-  responding. It lasts only 0.25 s, unless the method's calls really compute and keep the loop at least about half busy.
+  responding. Spacing continues beyond 0.25 s only if the method's calls really compute, and keep the loop at least
+  about half busy.
 """
 
 from __future__ import annotations

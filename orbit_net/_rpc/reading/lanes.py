@@ -1,17 +1,20 @@
 """The order in which the expensive messages of one event loop are decoded.
 
 Decoding many messages concurrently would finish none of them sooner, and would need the memory of all. So a *lane*
-decodes one message at a time. Each range of message sizes has its own lane, so that a message of 200 kB does not wait
-for another client's message of 4 MB. Responses, and requests to essential services such as Raft, also have lanes of
-their own, so that clients' ordinary requests cannot delay them.
+decodes one message at a time.
+
+Each range of message sizes has its own lane, so that a message of 200 kB does not wait for another client's message of
+4 MB. Responses, and requests to essential services such as Raft, also have lanes of their own, so that clients'
+ordinary requests cannot delay them.
 
 Within a lane, peer addresses take turns, and so do the connections of one address. For example, the messages A1, A2 and
 A3 of one host are waiting, and then B1 arrives from another host. They are decoded in the order A1, B1, A2, A3.
 
 A program may poll for a message, by receiving with a short timeout again and again. Each timeout cancels the message's
-wait in its lane. If the message then rejoined the lane at the back, it would never reach the front. So each lane has a
-second queue, ordered by age, for messages that return after a cancelled wait. The lane alternates between its two
-queues: it decodes one message from the ordinary queue, then one from the second queue, and so on.
+wait in its lane. If the message then rejoined the lane at the back, it would never reach the front.
+
+So each lane has a second queue, ordered by age, for messages that return after a cancelled wait. The lane alternates
+between its two queues: it decodes one message from the ordinary queue, then one from the second queue, and so on.
 """
 
 from __future__ import annotations

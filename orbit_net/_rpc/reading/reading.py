@@ -3,16 +3,17 @@
 The problem
 -----------
 
-Decoding 4 MB of rows takes a second, and 4 kB of gzip can expand to input that takes six seconds. No other call would
-run for that long. A message's size does not show its cost, since 4 MB in one ``bytes`` field take a millisecond.
+Decoding 4 MB of rows takes a second, and 4 kB of gzip can expand to input that takes six seconds. All other calls would
+have to wait meanwhile. A message's size does not show its cost, since 4 MB in one ``bytes`` field take a millisecond.
 
 The idea
 --------
 
 A :class:`Reading` first makes an *attempt*: it decodes the message in one step, but stops after a limited amount of
-work. If the attempt stops, the message waits for its turn (:mod:`.lanes`). It is then decoded again from the start, one
-slice per pass of the loop (:mod:`.slices`). A compressed message waits for its turn before the attempt, so that waiting
-messages stay compressed.
+work. If the attempt stops, the message waits for its turn in a *lane*, a queue that decodes one message at a time
+(:mod:`.lanes`). The message is then decoded again from the start, one slice per pass of the loop (:mod:`.slices`).
+
+A compressed message waits for its turn before the attempt, so that waiting messages stay compressed.
 
 Examples
 --------
@@ -33,8 +34,9 @@ Cancellation
 A reading keeps its progress when its task is cancelled. If it started over each time, a program that polls with a short
 timeout would never get a large message.
 
-If the program never receives again, the interrupted decoding must not block its lane. So the next reading in that lane
-first finishes the interrupted decoding, and then decodes its own message.
+If the program never receives again, the interrupted decoding must not block its lane, the queue in which other messages
+wait to be decoded. So the next reading in that lane first finishes the interrupted decoding, and then decodes its own
+message.
 """
 
 from __future__ import annotations

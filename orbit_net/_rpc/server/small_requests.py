@@ -2,9 +2,9 @@
 
 Those methods are health checks, reflection and the handshake between nodes.
 
-This module also keeps a flood of such calls from holding the event loop, since they bypass the usual overload control.
-On a connection with more than four open calls, they wait their turn while the loop is busy. A health prober has only
-one call open at a time, and so does not wait.
+This module also keeps a flood of calls to these methods from holding the event loop, since the methods bypass the usual
+overload control. While the loop is busy, such a call waits its turn if its connection has more than four open calls. A
+health prober has only one call open at a time, and so does not wait.
 """
 
 from __future__ import annotations

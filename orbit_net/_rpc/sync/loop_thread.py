@@ -4,8 +4,11 @@ A caller may be interrupted between any two instructions, by a signal handler, a
 thread. An interruption must not leave a lock held or shared state half changed. So a caller takes no lock, and does
 only three things: it appends its operation to a queue, wakes the loop by writing a byte to a socket, and waits.
 
-anyio's blocking portal is not used for three reasons: a call through it costs two to three times as much, one
-KeyboardInterrupt stops it for all callers, and in a forked process it waits forever for a thread that does not exist.
+anyio's blocking portal is not used, for three reasons:
+
+- A call through the portal costs two to three times as much.
+- One KeyboardInterrupt stops the portal for all callers.
+- In a forked process, the portal waits forever for a thread that does not exist.
 """
 
 from __future__ import annotations

@@ -23,12 +23,14 @@ happens to a later piece depends on when it comes:
 - After the window and in a later pass, it opens a new window and runs.
 - After the window but still in the same pass, it waits.
 
-The last case has two exceptions, which keep light input from waiting. Pieces of up to 512 bytes still run during the
-40 ms after the window (``_GRACE``). And after each window, further pieces of 4 KiB in total may run, however late they
-come (``_SPARE``).
+Two exceptions keep light input from waiting, even after the window:
 
-The queue therefore costs little. A loop with short passes runs one extra callback per window, and an idle loop runs
-none. No piece waits for a timer, so input is processed even if the clock is frozen.
+- Pieces of up to 512 bytes still run during the next 40 ms (``_GRACE``).
+- Further pieces may run however late they come, until their sizes add up to about 4 KiB (``_SPARE``). Each window
+  renews that amount.
+
+The queue itself costs little. A loop with short passes runs one extra callback per window, and an idle loop runs none.
+No piece waits for a timer, so input is processed even if the clock is frozen.
 
 Waiting pieces run in batches, called *rounds*. A pass has at most one round, and each round has a window of its own. A
 call needs several passes to finish, and would be slow if each of those passes had a long round. So after a long round,
@@ -53,18 +55,21 @@ one of 5,000 bytes. Each piece counts 128 bytes more, for its fixed cost.
 
 1. A's pieces get the tags 30,128, 60,256 and 90,384. B's piece gets 5,128.
 2. The next round starts with B's piece, although that piece came last.
-3. If each of A's pieces takes 6 ms, two of them start within the round's window of 10 ms. The third keeps its position.
+3. If each of A's pieces takes 6 ms, two of them start within the round's window of 10 ms. The third stays in the queue,
+   at the same position.
 4. The round has used up its window, so three passes without a round follow. Then the third piece runs.
 
 The length of a round
 ---------------------
 
-If other tasks make the passes long, rounds normally get longer too, so that input keeps its share of the loop.
+A round (one batch of waiting pieces) normally gets longer if other tasks make the loop's passes long. That lets input
+keep its share of the loop.
 
-Under overload, that growth would feed itself, because the other tasks are then mostly the calls that earlier rounds
-have read. A longer round would read more calls, which would make the next pass and its round longer still, until
-heartbeats came too late. So, as an exception, rounds keep their basic length when both of these signs of overload are
-present:
+Under overload, rounds would keep growing, because the other tasks are then mostly the calls that earlier rounds have
+read. A longer round would read more calls, which would make the next pass and its round longer still, until heartbeats
+came too late.
+
+So, as an exception, rounds keep their basic length when both of these signs of overload are present:
 
 - Many connections have pieces waiting in this queue.
 - Calls that were already read are waiting to start.

@@ -7,8 +7,8 @@ has not accepted.
 - The connection has at most two open streams, and has read something since its last write. Writing inline saves waking
   the task.
 - The connection is busy, and the task has been woken but has not run yet. The queued output is then written inline as
-  soon as half of the open streams have some, or 32 streams if that is fewer. So the peer can start on that output
-  before the rest of the batch is ready.
+  soon as enough streams have output: half of the open streams, or 32 if that is fewer. So the peer can start on that
+  output before the rest of the batch is ready.
 """
 
 from __future__ import annotations

@@ -3,8 +3,10 @@
 The *pacer* keeps the iterations of a busy event loop short, by making calls wait. Normally it delays only the start of
 a method.
 
-That is not enough for a burst of methods that await first and compute afterwards. Hundreds of them may start before the
-first one computes. They would all resume in the same iteration of the loop, and delay the renewal of the node's lease.
+Delaying the start is not enough for a burst of methods that await first and compute afterwards. Hundreds of them may
+start before the first one computes. They would all resume in the same iteration of the loop, and delay the renewal of
+the node's lease.
+
 So once user code has run for 0.25 s in one iteration, further methods wait for the pacer before they resume.
 
 This extra wait does not trigger the method's own timeouts. If an await has completed in time, a timeout around that

@@ -13,7 +13,9 @@ are in its mailbox::
     C ──1, 2──▶ A ──1, 2──▶ B      A forwards its mailbox, after a lookup and perhaps a new connection
     C ─────────3──────────▶ B      C has learned of the move from the directory, and 3 arrives first
 
-B cannot repair this: it does not know that 1 and 2 exist. Two other things reorder invocations in the same way:
+B cannot restore the order: when 3 arrives, B does not know that 1 and 2 exist.
+
+Besides a move, two other things reorder invocations:
 
 - Retries. If a draining A rejects 4 and 5, each would be sent again after its own random backoff, and 6 would not wait
   for either.
@@ -53,9 +55,10 @@ forwarded. Two rules apply within a trail:
 5. Once an invocation is rejected, the forwarding node also rejects the invocations that arrive behind it. Otherwise
    they would run before the retry of the rejected invocation.
 
-The forwarding node recognises the path by a count that each invocation carries, ``attempts``. The caller's line gives
-the same count to all invocations on one route, and each node that forwards them adds one. Invocations of an actor share
-a trail if they agree in all of the following:
+The forwarding node recognises which path an invocation has taken by the invocation's count ``attempts``. The caller's
+line gives the same count to all invocations on one route, and each node that forwards them adds one.
+
+Invocations of an actor share a trail if they agree in all of the following:
 
 - the sender, which is the node or client that they have come from directly;
 - the count;
@@ -71,9 +74,10 @@ Separating trails by the count has two purposes:
 - After a rejection, the caller's line raises the count. The retries therefore start a new trail, and rule 5 does not
   reject them.
 
-Each hop thus keeps the order of the hop before it, for any number of moves. Lines and trails exist only while they have
-invocations, and briefly after a rejection. They are separate for each actor, so a slow lookup or peer delays no other
-actor.
+With rules 1 to 5, each hop keeps the order of the hop before it, for any number of moves.
+
+Lines and trails exist only while they have invocations, and briefly after a rejection. They are separate for each
+actor, so a slow lookup or peer delays no other actor.
 
 An example
 ----------
@@ -93,13 +97,15 @@ then given the state that they would have reached if they had existed from the s
 Leaving a detour
 ----------------
 
-After an actor has moved, the route through its old host is a detour. A caller that always has an invocation in flight
-would follow rule 1 for ever, and never leave that detour. So once a response has shown the move, the line keeps the old
-route for only 2 s more (``_DETOUR``). It then *pauses*: it holds new invocations until the sent ones are answered, and
-can then take the new route.
+After an actor has moved, the route through its old host is a detour. But a new invocation takes the route of the
+unanswered ones (rule 1), so a caller that always has an invocation in flight would never leave the detour.
 
-The pause also empties the trails on the old route, so rule 4 no longer holds the forwarding nodes to that route. The
-pause costs only about one round trip, because the held invocations would have been queued behind the sent ones anyway.
+So once a response has shown the move, the caller's :class:`Line` keeps the old route for only 2 s more (``_DETOUR``).
+The line then *pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
+
+The pause frees the forwarding nodes too, since they keep to the old route only while invocations on it are unanswered
+(rule 4). The pause costs only about one round trip, because the held invocations would have been queued behind the sent
+ones anyway.
 
 A slow invocation, such as a long poll, must not prolong the pause. So if no response arrives for 0.1 s
 (``_PROGRESS``), the line sends the held invocations along the old route after all, and pauses again later.
@@ -107,12 +113,14 @@ A slow invocation, such as a long poll, must not prolong the pause. So if no res
 When a host fails
 -----------------
 
-Following unanswered invocations works only for planned moves. A frozen or partitioned host never answers, and its
-invocations stay open for seconds after the actor has a new host. So on evidence of a failure, those invocations become
-*overdue*: later ones neither follow them nor wait for them. The evidence depends on the caller:
+A new invocation normally takes the route of the unanswered ones, but that works only for planned moves. A frozen or
+partitioned host never answers, and its invocations stay open for seconds after the actor has a new host.
+
+So on evidence of a failure, the open invocations become *overdue*: later ones neither follow them nor wait for them.
+The evidence depends on the caller:
 
 - For a node, the evidence is that a peer stops without draining, as when the peer's lease ends. The node marks its own
-  invocations to that peer as overdue, and drops its trails to that peer.
+  invocations to that peer as overdue, and drops its trails (its records of forwarded invocations) to that peer.
 
   The node may also hold invocations of other callers that it has not yet forwarded to that peer. It rejects those with
   a text that ends in ``UNDRAINED``. A caller that receives this text marks its own invocations of the actor as overdue
@@ -124,14 +132,16 @@ invocations stay open for seconds after the actor has a new host. So on evidence
 
 A killed host refuses connections, and remains the actor's host until its lease ends. Meanwhile each invocation is
 retried with a growing backoff. The oldest invocation has failed most often, so its backoff grows longest, and would
-hold up the whole line. To prevent that delay, the line shortens the backoffs: once a later invocation is ready to be
-sent, the earlier ones wait at most 0.2 s more (``_BACKOFF_HOLD``).
+hold up all later invocations of the actor.
+
+To prevent that delay, the caller shortens the backoffs: once a later invocation is ready to be sent, the earlier ones
+wait at most 0.2 s more (``_BACKOFF_HOLD``).
 
 What is not ordered
 -------------------
 
-- Invocations that are overdue on a failed host. If they are repeated, they run after the later invocations that have
-  run meanwhile.
+- Invocations that were sent to a failed host, and that later ones no longer wait for (*overdue* invocations). If they
+  are repeated, they run after the later invocations that have run meanwhile.
 - Invocations that may run ahead of those in the actor's mailbox: calls of re-entrant methods, calls within a
   transaction, and calls that the runtime itself makes. They do not join the actor's :class:`Line`. An earlier
   invocation may be waiting for such a call, so making the call wait for that invocation could deadlock.
@@ -140,10 +150,11 @@ What is not ordered
   capacity.
 - A turn that has run and is repeated, after a transaction conflict or because its save was based on a stale record. The
   repetition runs after the invocations that have run meanwhile.
-- Invocations that are still unanswered on the old route when a line takes a new route. Rule 3 makes the line wait for
-  their responses, but only for a limited time, because a response may never come. For example, a node may have failed
-  unnoticed. Or an invocation may be a long poll, which has joined the line because the caller does not know that its
-  method is re-entrant.
+- Invocations that are still unanswered on the old route when the caller takes a new route. The caller first waits for
+  their responses (rule 3), but only for a limited time.
+
+  The time is limited because a response may never come. For example, a node may have failed unnoticed. Or an invocation
+  may be a long poll, which is ordered only because the caller does not know that its method is re-entrant.
 
   Reaching the time limit does not always break the order. An unanswered invocation that is already in the new host's
   mailbox still starts before the later ones.

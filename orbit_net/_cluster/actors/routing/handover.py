@@ -1,9 +1,10 @@
 """Keeps an actor from running on two nodes of a statically configured cluster, which has no shared record of owners.
 
 Actors are placed by rendezvous hashing. The *primary* of an actor is the node that the hash selects when all listed
-nodes are active. Any other node that hosts it, because the primary has left or is full, is a *stand-in*. Nodes may
-disagree about who is active, so the hash alone cannot keep an actor from running twice. The following rules prevent a
-second activation:
+nodes are active. Any other node that hosts it, because the primary has left or is full, is a *stand-in*.
+
+Nodes may disagree about who is active, so the hash alone cannot keep an actor from running twice. The following rules
+prevent a second activation:
 
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other about the same actor, the node that the hash ranks higher for that actor

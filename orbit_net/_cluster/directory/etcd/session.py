@@ -33,17 +33,20 @@ Placing an actor never overwrites a key, so the owner can change only after the 
 in two ways, and in neither does B act on a stale read:
 
 1. B's lease ends. By then B has stopped using the lease, whether it expires or B revokes it: see ``Incarnation``.
-2. B releases the actor. etcd's response to the release raises B's floor. If that response was lost, B completes the
-   release before it claims the actor again. So each read that B accepts afterwards includes the deletion::
+2. B releases the actor. etcd's response to the release raises B's floor, the lowest revision that B accepts in a read.
+   If that response was lost, B completes the release before it claims the actor again. So each read that B accepts
+   afterwards includes the deletion::
 
        B  releases the actor                 revision 42, which is now B's floor
        A  is assigned the actor, and runs it revision 43
        B  reads from a member at 41          "my lease", but below the floor: discarded
        B  reads through Raft                 A's lease: B forwards the call
 
-This reasoning fails if a third party, such as an operator or a second process with B's name, deletes the key or revokes
-the lease. B may then claim the actor on the basis of a read from before the deletion. Reading through Raft would not
-remove this risk, because the deletion can also happen while a slow response is on its way.
+A stale read is not safe if a third party deletes the actor's key or revokes B's lease. The third party could be an
+operator, or a second process with B's name. B may then claim the actor on the basis of a read from before the deletion.
+
+Reading through Raft would not remove this risk, because the deletion can also happen while a slow response is on its
+way.
 
 Two safeguards limit the harm of such a deletion. B's incarnation (its membership under that lease) ends, which stops
 B's actors. And B's fencing token is lower than the next owner's, so a store can reject B's writes.

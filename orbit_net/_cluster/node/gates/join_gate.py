@@ -1,8 +1,10 @@
 """Rejects invocations while a node is not in the actor directory, so that their callers can try another node.
 
-A node accepts connections and reports its ID even while it is not in the directory. But to look up an actor's owner it
-must wait for the directory, which it may never reach. An invocation that waited for such a lookup would time out, and
-its caller could not know that it has not run. A rejection shows that the invocation has not run, so a retry is safe.
+A node accepts connections and reports its ID even while it is not in the directory. But the node cannot look up an
+actor's owner until it reaches the directory, which may never happen.
+
+An invocation that waited for such a lookup would time out, and its caller could not know that it has not run. A
+rejection shows that the invocation has not run, so a retry is safe.
 
 These invocations are not rejected:
 

@@ -4,8 +4,9 @@ A node that stops on purpose announces the status DRAINING first, either in the 
 peers. If a node's registration in the directory ends without that announcement, the node counts as crashed.
 
 A peer that has crashed twice is on *probation* after its restart: it gets no actors while another node can take them.
-For example, a peer crashes, runs for 45 s, and crashes again. Its probation ends once it has stayed up for 90 s. In
-general, a probation lasts twice the peer's longest uptime between crashes, but at least 60 s and at most 600 s.
+
+A probation lasts twice the peer's longest uptime between crashes, but at least 60 s and at most 600 s. For example, a
+peer crashes, runs for 45 s, and crashes again. Its probation ends once it has stayed up for 90 s.
 """
 
 from __future__ import annotations

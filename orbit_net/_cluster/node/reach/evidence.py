@@ -6,8 +6,8 @@ this node was running normally. It also matters at which stage the connection ha
 - A failed TCP connection counts. A busy peer cannot cause it, because the kernel accepts connections even for a slow
   process.
 - A failed handshake may only mean that the peer's process is slow. It counts only if the peer itself reports that it
-  was running normally at the time. A healthy peer's handshakes fail, for example, behind a proxy that accepts
-  connections but cannot forward them.
+  was running normally at the time. For example, a healthy peer may be behind a proxy that accepts connections but
+  cannot forward them.
 - Wrong credentials count, because slowness cannot cause them.
 """
 

@@ -1,9 +1,11 @@
 """The two-phase commit coordinator as a sans-IO state machine: messages and time in, records and messages out.
 
 The protocol is presumed abort (Mohan, Lindsay and Obermarck, 1986). A transaction collects operations, sends Prepare to
-every participant, and commits if all vote yes. A commit decision is logged before it is sent, and stays in the log
-until all have acknowledged it. An abort is not logged, because a transaction that the coordinator does not know counts
-as aborted. For the same reason, a transaction is aborted if the coordinator crashes before deciding.
+every participant, and commits if all vote yes.
+
+A commit decision is logged before it is sent, and stays in the log until all participants have acknowledged it. An
+abort is not logged, because a transaction that the coordinator does not know counts as aborted. For the same reason, a
+transaction is aborted if the coordinator crashes before deciding.
 
 The coordinator resends each decision until it is acknowledged. After a crash, it resends the commit decisions in its
 log.

@@ -5,9 +5,11 @@ Until the decision arrives, the actor is locked and the transaction is in doubt.
 queries the coordinator.
 
 A message may arrive again long after its transaction has committed, and must not apply the transaction a second time.
-To detect such duplicates, the participant keeps a bounded history of its commits. If a transaction is older than
-everything that the history retains, the participant cannot know whether it has committed that transaction. So it votes
-no on the transaction's Prepare, and acknowledges its Commit or Abort without changing any state.
+To detect such duplicates, the participant keeps a bounded history of its commits.
+
+If a transaction is older than everything that the history retains, the participant cannot know whether it has committed
+that transaction. So it votes no on the transaction's Prepare, and acknowledges its Commit or Abort without changing any
+state.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Parser for the JSON form of a gRPC service config.
 
-It follows the protobuf JSON mapping of ``grpc.service_config.ServiceConfig``: numbers may be strings, a duration is a
-string in seconds, and a status is a name or a number. Invalid values raise :class:`ConfigurationError` with their path.
+The parser follows the protobuf JSON mapping of ``grpc.service_config.ServiceConfig``: numbers may be strings, a
+duration is a string in seconds, and a status is a name or a number. Invalid values raise :class:`ConfigurationError`
+with their path.
 """
 
 from __future__ import annotations

@@ -16,8 +16,8 @@ Three rules ensure that a program cannot tell which of the two has decoded a row
 
 - The loop raises no error of its own. An invalid row is a miss, so the general decoder raises the error.
 - A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
-- The loop counts memory and work exactly as the general decoder does. It charges the memory to the budget
-  (:class:`~orbit_net._rpc.codec.runtime.Blocks`), and reports the work to :mod:`orbit_net._rpc.codec.meter`.
+- The loop counts memory and work exactly as the general decoder does. It charges the memory to the message's memory
+  budget (:class:`~orbit_net._rpc.codec.runtime.Blocks`), and reports the work to :mod:`orbit_net._rpc.codec.meter`.
 
 Unlike the general decoder, the loop charges and reports a whole batch of rows together. If a batch exceeds the budget,
 the loop discards the batch. The general decoder then reads those rows again, reaches the limit, and raises the error.
@@ -31,8 +31,8 @@ A list has 1,000 rows, and row 501 has a field that the class does not know.
 2. The general decoder reads row 501, and keeps its unknown field.
 3. The loop is called again, and continues with row 502.
 
-If every row had that field, each call of the loop would be wasted. So after a call that decodes fewer than 4 rows, the
-general decoder reads about 32 rows before it calls the loop again.
+If every row had an unknown field, each call of the loop would be wasted. So after a call that decodes fewer than 4
+rows, the general decoder reads about 32 rows before it calls the loop again.
 
 :mod:`.row_fields` writes the code for the fields of a row. ``docs/internals/decisions.md`` says which lists get a loop.
 """

@@ -12,8 +12,9 @@ The idea
 
 One *budget* bounds the sum of the requests that are buffered, being decoded, or held by handlers. By default it is a
 quarter of the process's memory limit, divided among the workers of ``serve_workers``. To measure that sum, the server
-runs a *survey*, which visits all open calls and adds up the memory of their requests. The server is in one of three
-states:
+runs a *survey*, which visits all open calls and adds up the memory of their requests.
+
+The server is in one of three states:
 
 - *Free*: neither of the conditions below holds, and the budget has no effect.
 - *Crowded*: the requests hold more than the budget. With the default budget, half of the process's memory must be in
@@ -21,8 +22,8 @@ states:
 - *Danger*: nine tenths of the process's memory are in use, and a worst-case estimate of the requests' memory exceeds
   the budget. The server then ends calls, starting with those of the connection that holds the most.
 
-A small configured budget does not bring *danger* sooner: for that state, the estimate must exceed the default budget
-too.
+Configuring a small budget does not make the server enter *danger* sooner. For that state, the worst-case estimate must
+exceed both the configured budget and the default one.
 
 An example
 ----------
@@ -54,8 +55,9 @@ each group, it starts with the connection whose requests hold the least memory. 
    its handler gets it. But a message that is still arriving one second after its admission no longer counts.
 
 Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
-Memory that handlers hold normally causes no such deadlock, because handlers free their requests without further input.
-So rule 3 is suspended while the handlers of other calls hold more than half of the budget.
+
+If handlers hold the memory instead, there is normally no deadlock, because handlers free their requests without further
+input. So rule 3 is suspended while the handlers of other calls hold more than half of the budget.
 
 Even then, rule 3 still admits a message in two cases:
 
@@ -74,16 +76,19 @@ Waiting alone is not enough, for three reasons:
 - Small messages never wait, but they expand when they are decoded.
 - A single message may be larger than all the memory that is left.
 
-In these cases the server must end some calls to save the process. It runs one survey, and makes a list of the calls to
-end. It then ends the listed calls in batches, for as long as it is in *danger*. The list is used for up to a second. A
-new survey for each batch would keep the event loop busy, and a client could replace the ended calls meanwhile.
+So when the process is nearly out of memory (*danger*), the server must end some calls. It runs one survey of the memory
+that each call holds, and makes a list of the calls to end. It then ends the listed calls in batches, for as long as the
+danger lasts.
+
+The server uses one list for up to a second. A new survey for each batch would keep the event loop busy, and a client
+could replace the ended calls meanwhile.
 
 The cost
 --------
 
-A survey visits every call, so a *free* server runs one only when a cheaper check shows a need. The cheaper check reads
-how much memory the process uses. A survey follows only if the process is filling up, or if the requests may exceed a
-configured budget.
+A survey visits every call, to add up the memory of the requests. So a server that is within its budget runs a survey
+only when a cheaper check shows a need. The cheaper check reads how much memory the process uses. A survey follows only
+if the process is filling up, or if the requests may exceed a configured budget.
 
 To trigger that check, readers and decoders report how many bytes they have handled. The check runs after every 64 KiB
 to 16 MiB of reported bytes: the less memory is left, the more often. Apart from these reports, the budget does no

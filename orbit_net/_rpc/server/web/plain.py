@@ -1,7 +1,7 @@
 """The adapters that carry a call in HTTP bodies whose messages have no length prefix.
 
-They serve unary Connect and REST calls, server-sent events, JSON arrays and downloads. :mod:`.protocols` has the
-adapters for length-prefixed messages.
+These adapters serve unary Connect and REST calls, server-sent events, JSON arrays and downloads. :mod:`.protocols` has
+the adapters for length-prefixed messages.
 """
 
 from __future__ import annotations

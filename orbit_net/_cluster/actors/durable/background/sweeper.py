@@ -26,9 +26,9 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor does not rely on a cached record that a sweep may have changed. An hour before its receipts expire, a
-  deleted actor stops trusting its cache, and reads the record again for its turns. The hour is a margin, in case the
-  clock of the sweeping node is ahead.
+- The actor does not rely on a cached record that a sweep may have changed. A deleted actor stops trusting its cache an
+  hour before its receipts expire. From then on, its turns read the record from the store. The hour is a margin, in case
+  the clock of the sweeping node is ahead.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::

@@ -16,18 +16,19 @@ time of the call's first attempt with the horizon of ``slots``:
 - If the first attempt was sent after the horizon, the call has certainly not been applied, and the retry runs.
 - Otherwise the call may have been applied, and the actor rejects the retry.
 
-The first attempt of a call is not compared with that horizon, because the actor would then reject callers whose clocks
-are slow.
+The horizon of ``slots`` alone never makes the actor reject a *first* attempt. Otherwise the actor would reject callers
+whose clocks are slow.
 
 The table ``retries`` covers the rare case in which a first attempt is a duplicate. Suppose that the first attempt is
 delayed, and its retry arrives earlier and is applied. The actor records the call's slot and sequence number in
 ``retries``, which keeps its entries much longer than ``slots`` does. So the actor recognises the late first attempt
 even after ``slots`` has dropped the receipt.
 
-A receipt in ``slots`` gets its time from the caller's clock, which may be ahead. Dropping such a receipt could move the
-horizon into the future, and the actor would then reject the retries of other callers. So the actor never gives a
-receipt a time later than its own clock shows. Instead, it records by how much the caller's clock is ahead (the caller's
-*lead*), and subtracts the lead from the times of that caller alone.
+A receipt in ``slots`` gets its time from the caller's clock, which may be ahead. When the receipt is dropped, its time
+can become the table's horizon. A horizon in the future would make the actor reject the retries of other callers.
+
+So the actor never gives a receipt a time later than its own clock shows. Instead, it records by how much the caller's
+clock is ahead (the caller's *lead*), and subtracts the lead from the times of that caller alone.
 """
 
 from __future__ import annotations

@@ -11,10 +11,11 @@ may still be writing more.
 The idea
 --------
 
-Compare classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). The store has a record
-``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.history`). A starting node
-compares its own schema with each recorded one (:mod:`.rules`). The changes that it finds are called *findings*, and
-fall into three groups:
+The check compares classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). The store
+has a record ``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.history`).
+
+A starting node compares its own schema with each recorded one (:mod:`.rules`). The changes that it finds are called
+*findings*, and fall into three groups:
 
 - A change that would silently alter or hide values is an error. The node does not start, unless the store has no actor
   of that type.
@@ -25,8 +26,8 @@ fall into three groups:
 Schemas cannot show a change of meaning, such as cents to euros. For such a change, a class raises its
 ``schema_version``, and converts old states in its ``upgrade_state`` hook.
 
-Later versions of the class must keep that conversion, because old states may still be stored. To notice a lost
-conversion, :mod:`.upgrade_steps` finds out which fields the hook converts. It does so by calling the hook with
+Later versions of the class must keep each conversion in the hook, because old states may still be stored. To notice a
+lost conversion, :mod:`.upgrade_steps` finds out which fields the hook converts. It does so by calling the hook with
 placeholders instead of values (:mod:`.step_probe`).
 
 An example

@@ -11,18 +11,20 @@ most one: if version N was the first to have a hook, the hook probably converted
 For example, suppose version 1 had no hook and version 2 had one, both under 0.4.0. A later class that has no hook has
 then probably lost the conversion from version 1 to version 2.
 
-The guess may be wrong, because a class can have a hook that converts nothing. So the node *probes* the hook: it calls
-the hook with placeholders, and observes which fields the hook uses. If the probe does not show the guessed upgrade
-step, the node normally discards the guess and logs a warning. In three cases the node keeps the guess instead, and
-rejects the records that would need the upgrade step:
+A guessed upgrade step may not exist, because a class can have a hook that converts nothing. So the node *probes* the
+hook: it calls the hook with placeholders, and observes which fields the hook uses. If the probe does not show the
+guessed upgrade step, the node normally discards the guess and logs a warning.
+
+In three cases the node keeps the guess instead, and rejects the records that would need the upgrade step:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
 - This deployment raises the class's version, and the new hook certainly lacks the guessed upgrade step. That is certain
   if the hook does not touch the state at all when the probe calls it for that step.
 
-Release 0.5.0 makes the same guess, but records it as if a probe had shown the upgrade step. So a node also checks
-whether an upgrade step that 0.5.0 has recorded may be only a guess, and may then discard it too.
+Release 0.5.0 also guesses an upgrade step for a history of 0.4.0, but records the guess as if a probe had shown the
+step. So a node checks whether a step that 0.5.0 has recorded may be only a guess. If so, the node may discard that step
+too.
 """
 
 from __future__ import annotations

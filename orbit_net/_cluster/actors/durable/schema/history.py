@@ -17,9 +17,11 @@ The entry of an upgrade step lists the fields that the step converts. If those f
 - It has seen ``upgrade_state`` perform the upgrade step.
 - It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
 
-Only a guess may be discarded later, so the two cases must be distinguished. Releases after 0.5.0 therefore add the mark
-``"certain":true`` to the entry once they have checked the upgrade step and decided to keep it. A marked upgrade step is
-never discarded as a wrong guess. Release 0.5.0 drops the mark when it writes the record.
+Only a guessed upgrade step may be discarded later, so the record must distinguish a guess from a step that was seen.
+Releases after 0.5.0 therefore add the mark ``"certain":true`` to the entry once they have checked the upgrade step and
+decided to keep it. A marked upgrade step is never discarded as a wrong guess.
+
+Release 0.5.0 drops the mark when it writes the record.
 
 A schema file needs no mark, because a wrong guess fails the schema check before the file is written.
 """

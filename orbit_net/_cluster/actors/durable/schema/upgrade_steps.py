@@ -14,8 +14,8 @@ count as converted if the hook only fills in its default, or only removes a fiel
 Every later version of the class must still convert the recorded fields. If a class no longer converts one, it has a
 *gap*, and the node does not read a record that needs the missing conversion.
 
-A correct class may have raised its version without converting anything. So if the history has never recorded an upgrade
-step for a version, a class need not have one, unless it sets ``strict_upgrades``.
+A correct class may have raised its version without converting anything. So a class need not have an upgrade step that
+the history has never recorded. The exception is a class that sets ``strict_upgrades``.
 
 For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
 

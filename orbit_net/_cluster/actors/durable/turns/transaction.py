@@ -4,9 +4,11 @@ The actor that starts a transaction is its *root*, and the actors that are calle
 participant runs its method on tentative state, and saves nothing. Instead, it returns its write to its caller, together
 with the result. The root finally commits all writes in one atomic operation of the store.
 
-That operation fails if any record no longer has the version that was read. This version check is enough to make
-transactions serializable. Participants also lock themselves for the transaction (:mod:`.locks`), but only to prevent
-the conflicts that would make the check fail. So a lock may safely expire at any time.
+The root's commit fails if any record no longer has the version that was read. This version check is enough to make
+transactions serializable.
+
+Participants also lock themselves for the transaction (:mod:`.locks`), but only to prevent the conflicts that would make
+the version check fail. So a lock may safely expire at any time.
 """
 
 from __future__ import annotations
