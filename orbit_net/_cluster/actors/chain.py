@@ -1,7 +1,9 @@
-"""The context of a running actor: its identity, its node's right to host it, and the actors that wait for it.
+"""The context of a running actor: the actor's identity, the node's claim on the actor, and the waiting actors.
 
-The waiting actors form the *call chain*, as when A calls B and B calls C. A call back into the chain would deadlock, so
-it is rejected unless its method is re-entrant.
+A *claim* is a node's right to host an actor. It lasts no longer than the node's lease, and carries a fencing token.
+
+The actors that wait for the running actor form the *call chain*, as when A calls B and B calls C. A call back into the
+chain would deadlock, so it is rejected unless its method is re-entrant.
 """
 
 from __future__ import annotations

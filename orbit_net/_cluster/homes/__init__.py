@@ -3,9 +3,11 @@
 The actors that take part in transactions are divided into *shards* by hashing. There is one shard for each of the
 cluster's original nodes, and the set of shards never changes.
 
-A node stores the state of its shards in its *vote log*, the log of its two-phase commit participants. The *home* of a
-shard is a pair: the node that stores the shard, and the ID of that node's vote log. Every node keeps the homes of all
-shards and exchanges them with the other nodes, so tracking the homes needs neither Raft nor etcd.
+A node stores the state of its shards in its *vote log*. That is the log in which the node's actors, as participants in
+two-phase commit, record their votes.
+
+The *home* of a shard is a pair: the node that stores the shard, and the ID of that node's vote log. Every node keeps
+the homes of all shards and exchanges them with the other nodes, so tracking the homes needs neither Raft nor etcd.
 
 The log ID protects against a lost disk. A node that has lost its disk starts with an empty vote log, and must not
 mistake that log for the real state. So before a node votes on an actor's behalf, it looks up the home of the actor's

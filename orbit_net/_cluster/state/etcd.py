@@ -1,9 +1,14 @@
 """The state store in etcd, or in the key space, which has the same API.
 
-<prefix>/<namespace>:state/format                the format, in decimal
-<prefix>/<namespace>:state/written               the random ID of the last batch
-<prefix>/<namespace>:state/actors/<ID>           {"fence":"<19 digits>","due":<number or null>,"record":<data>}
-<prefix>/<namespace>:state/due/<19 digits>/<ID>  empty: the reminder index
+The store uses these keys::
+
+    <prefix>/<namespace>:state/format            the version of the store's format, in decimal
+    <prefix>/<namespace>:state/written           the random ID of the last batch of commits (see below)
+    <prefix>/<namespace>:state/actors/<ID>       {"fence":"<token>","due":<number or null>,"record":<data>}
+    <prefix>/<namespace>:state/due/<time>/<ID>   empty: an entry of the reminder index
+
+``<ID>`` identifies an actor, and ``<token>`` is the fencing token of its last save. ``<time>`` is when the actor's
+earliest reminder is due, in milliseconds since the epoch. Both numbers are padded with zeros to 19 digits.
 
 These keys are outside the prefix of the actor directory, because every node watches that prefix and would be notified
 of every save.
@@ -11,12 +16,13 @@ of every save.
 A record's version is the ``mod_revision`` of its key. The fencing token comes first in the value and has a fixed width,
 so that etcd can compare tokens by comparing values as bytes.
 
-Commits are sent in *batches*: one etcd transaction, with a nested transaction for each commit. Each batch also writes
-its ID to the key ``written``, for two reasons:
+Commits are sent in *batches*: one etcd transaction, with a nested transaction for each commit. Each batch that saves a
+record also puts the batch's random ID into the key ``written``, for two reasons:
 
-- The history of that key shows which batch has created a revision.
-- etcd does not check its storage quota for puts in nested transactions. This put is not nested, so it triggers the
-  check.
+- The history of that key shows which batch has created a revision. After a lost response, a node can thus recognise its
+  own writes.
+- etcd does not check its storage quota for puts in nested transactions, so saves alone would bypass the quota. The put
+  to ``written`` is not nested, and so makes etcd check the quota for the batch.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Terminates the server processes of closed connections, so that they do not add up beyond the size of the pool.
+"""Terminates PostgreSQL processes that outlive their connections, so that a pool has no more processes than its size.
 
 PostgreSQL has one server process, a *backend*, for each connection. A backend can outlive its connection in two cases.
 The network may drop the packets that close the connection. Or the backend may be waiting for a synchronous standby: no

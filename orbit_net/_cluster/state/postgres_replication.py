@@ -7,9 +7,13 @@ like any others, and a failover would lose them.
 PostgreSQL replicates its WAL in order. Suppose that transaction 90 has already finished when transaction 100 takes its
 snapshot. Once the standby has confirmed the commit of 100, it must also have 90.
 
-So this module keeps the snapshots of the node's latest confirmed commits. A row's ``xmin`` names the transaction that
-wrote the row. The standby certainly has the row if that transaction is one of the confirmed commits, or had finished in
-one of their snapshots.
+So this module keeps the snapshots of the node's latest confirmed commits. Each snapshot shows which transactions had
+already finished when it was taken.
+
+A row's ``xmin`` names the transaction that wrote the row. The standby certainly has the row in two cases:
+
+- The writing transaction is itself one of those confirmed commits.
+- One of the kept snapshots shows the writing transaction as finished.
 
 Transaction IDs are compared only within one run of a server: after a restore or a failover they may be used again.
 """

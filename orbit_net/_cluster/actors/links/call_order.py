@@ -43,8 +43,8 @@ that actor, in order. Each invocation has a :class:`Place` in that line::
 2. An invocation that cannot be sent waits at its place, and so do all later ones. The task of the oldest waiting
    invocation looks up the route. That task then sends the waiting invocations in order, without an await between them.
    It stops at the first invocation that is still backing off before a retry.
-3. A rejected invocation returns to its place. The line waits for the responses on the old route before it takes a new
-   route.
+3. A rejected invocation waits again, at its original position in the line (the caller's queue for this actor). The
+   caller waits for the responses on the old route before it takes a new route.
 
 A node that *forwards* invocations must keep their order too. It groups the invocations of one actor that have reached
 it along the same path, and keeps a :class:`Trail` for each group. The trail records the node to which the group was
@@ -55,8 +55,10 @@ forwarded. Two rules apply within a trail:
 5. Once an invocation is rejected, the forwarding node also rejects the invocations that arrive behind it. Otherwise
    they would run before the retry of the rejected invocation.
 
-The forwarding node recognises which path an invocation has taken by the invocation's count ``attempts``. The caller's
-line gives the same count to all invocations on one route, and each node that forwards them adds one.
+To keep paths apart, the forwarding node uses the invocation's field ``attempts``, which counts hops as well as retries.
+The caller gives the same count to all invocations that it sends on one route, and each node that forwards them adds
+one. So invocations that have travelled together arrive with the same count, and one that has made an extra hop has a
+higher count.
 
 Invocations of an actor share a trail if they agree in all of the following:
 
@@ -68,31 +70,37 @@ Different callers that send through the same node may therefore share a trail, w
 
 Separating trails by the count has two purposes:
 
-- Stale directory caches may send an invocation round a loop of nodes. If it joined its own trail in the second lap,
-  rule 4 would keep it in the loop. But its count is higher in each lap, so it is routed afresh, and leaves the loop
-  once the caches are corrected.
-- After a rejection, the caller's line raises the count. The retries therefore start a new trail, and rule 5 does not
-  reject them.
+- Stale directory caches may send an invocation round a loop of nodes. A trail sends all its invocations to the same
+  next node (rule 4). So an invocation that rejoined its own trail in the second lap would stay in the loop. But its
+  count is higher in each lap, so it is routed afresh, and leaves the loop once the caches are corrected.
+- After a rejection, a trail also rejects the invocations that follow (rule 5), and that must not include the retries.
+  So the caller sends the retries with a higher count, and they start a new trail.
 
 With rules 1 to 5, each hop keeps the order of the hop before it, for any number of moves.
 
-Lines and trails exist only while they have invocations, and briefly after a rejection. They are separate for each
-actor, so a slow lookup or peer delays no other actor.
+The order is thus tracked in a :class:`Line` at the caller, and in a :class:`Trail` at each forwarding node. Both
+objects exist only while they have invocations, and briefly after a rejection. They are separate for each actor, so a
+slow lookup or peer delays no other actor.
 
 An example
 ----------
 
-In the move above, C still has 1 and 2 unanswered when the program makes invocation 3. By rule 1, C sends 3 to A,
-although the directory names B. By rule 4, A forwards 3 behind 1 and 2. Once all three are answered, the line is gone,
-and invocation 4 goes directly to B.
+Suppose that an actor moves from node A to node B while invocations 1 and 2 of the caller C are unanswered. C now makes
+invocation 3, and the directory already names B. C still sends 3 to A, because a new invocation takes the route of the
+unanswered ones (rule 1). A forwards 3 to B behind 1 and 2 (rule 4).
+
+Once all three are answered, C has no open invocation to follow, so it sends invocation 4 directly to B.
 
 Calls without a line
 --------------------
 
+A caller normally queues its invocations of an actor in a :class:`Line`, and a :class:`Place` records each invocation's
+position in that queue.
+
 An invocation of an actor on the caller's own node usually succeeds, and usually is the only invocation of that actor in
-flight. As an optimization, such a lone invocation starts without a :class:`Line` or a :class:`Place`. The two objects
-are created only if a second invocation of the actor starts, or if the first ends with anything but a result. They are
-then given the state that they would have reached if they had existed from the start.
+flight. As an optimization, such a lone invocation starts without a line or a place. The two objects are created only if
+a second invocation of the actor starts, or if the first ends with anything but a result. They are then given the state
+that they would have reached if they had existed from the start.
 
 Leaving a detour
 ----------------
@@ -103,9 +111,9 @@ unanswered ones (rule 1), so a caller that always has an invocation in flight wo
 So once a response has shown the move, the caller's :class:`Line` keeps the old route for only 2 s more (``_DETOUR``).
 The line then *pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
 
-The pause frees the forwarding nodes too, since they keep to the old route only while invocations on it are unanswered
-(rule 4). The pause costs only about one round trip, because the held invocations would have been queued behind the sent
-ones anyway.
+The pause also lets the forwarding nodes leave the old route, because they keep to it only while invocations on it are
+unanswered (rule 4). The pause costs only about one round trip, because the held invocations would have been queued
+behind the sent ones anyway.
 
 A slow invocation, such as a long poll, must not prolong the pause. So if no response arrives for 0.1 s
 (``_PROGRESS``), the line sends the held invocations along the old route after all, and pauses again later.
@@ -119,16 +127,18 @@ partitioned host never answers, and its invocations stay open for seconds after 
 So on evidence of a failure, the open invocations become *overdue*: later ones neither follow them nor wait for them.
 The evidence depends on the caller:
 
-- For a node, the evidence is that a peer stops without draining, as when the peer's lease ends. The node marks its own
-  invocations to that peer as overdue, and drops its trails (its records of forwarded invocations) to that peer.
+- If the caller is a node, the evidence is that a peer has stopped without draining, for example because the peer's
+  lease has ended. The node marks its own invocations to that peer as overdue. It also drops its trails to that peer,
+  which are its records of the invocations that it has forwarded there. Otherwise it would forward later invocations to
+  the failed peer too.
 
   The node may also hold invocations of other callers that it has not yet forwarded to that peer. It rejects those with
   a text that ends in ``UNDRAINED``. A caller that receives this text marks its own invocations of the actor as overdue
   too.
-- For a client, the evidence is that its gateway (the node to which it sends the invocations) has gone silent. The
-  client suspects a gateway when an invocation times out there, or a periodic check of the gateway fails. If no result
-  arrives from that gateway in the next 0.2 s, the invocations sent to it become overdue. The client applies this rule
-  only while some other gateway responds.
+- If the caller is a client, the evidence is that its gateway (the node to which it sends the invocations) has gone
+  silent. The client suspects a gateway when an invocation times out there, or a periodic check of the gateway fails. If
+  no result arrives from that gateway in the next 0.2 s, the invocations sent to it become overdue. The client applies
+  this rule only while some other gateway responds.
 
 A killed host refuses connections, and remains the actor's host until its lease ends. Meanwhile each invocation is
 retried with a growing backoff. The oldest invocation has failed most often, so its backoff grows longest, and would
@@ -140,16 +150,19 @@ wait at most 0.2 s more (``_BACKOFF_HOLD``).
 What is not ordered
 -------------------
 
-- Invocations that were sent to a failed host, and that later ones no longer wait for (*overdue* invocations). If they
-  are repeated, they run after the later invocations that have run meanwhile.
+These invocations may run out of order:
+
+- Invocations that were sent to a host that has failed. The caller marks them as *overdue*, and sends later invocations
+  without waiting for them. If an overdue invocation is repeated, it runs after the later invocations that have run
+  meanwhile.
 - Invocations that may run ahead of those in the actor's mailbox: calls of re-entrant methods, calls within a
   transaction, and calls that the runtime itself makes. They do not join the actor's :class:`Line`. An earlier
   invocation may be waiting for such a call, so making the call wait for that invocation could deadlock.
-- An invocation that the actor's node rejects for overload. It leaves its line, for two reasons. The node may have
-  accepted later invocations already. And the rejected invocation's backoff must not hold up methods that do have
-  capacity.
-- A turn that has run and is repeated, after a transaction conflict or because its save was based on a stale record. The
-  repetition runs after the invocations that have run meanwhile.
+- An invocation that the actor's node rejects for overload. It loses its position in the caller's queue for that actor,
+  for two reasons. The node may have accepted later invocations already. And the overload may affect only one method, so
+  the rejected invocation's backoff must not hold up calls of other methods.
+- An invocation that has run and must run again, after a transaction conflict or because its save was based on a stale
+  record. Its second run comes after the later invocations that have run meanwhile.
 - Invocations that are still unanswered on the old route when the caller takes a new route. The caller first waits for
   their responses (rule 3), but only for a limited time.
 

@@ -13,8 +13,9 @@ prevent a second activation:
    whether the peer is a stand-in for any actor. Once a peer has reported that it is not, the primary stops querying
    that peer. So a stable cluster soon sends no queries.
 
-   The primary resumes querying a peer when that peer asks about one of the primary's actors, because the peer may be
-   about to become a stand-in. It resumes querying all peers when the list of nodes or a node's status changes.
+   Skipping the queries is safe because the peer must itself query the primary before it becomes a stand-in. When the
+   peer sends a query about one of the primary's actors, the primary therefore resumes querying that peer. It resumes
+   querying all peers when the list of nodes or a node's status changes.
 3. When a primary returns, each stand-in deactivates the actors that it has hosted for that primary. By rule 1, the
    primary activates each actor only after that deactivation.
 

@@ -4,11 +4,11 @@ A token is the revision of the actor's key plus an offset that is stored in the 
 long as etcd keeps its data, the order of tokens depends on no clock.
 
 Restoring etcd sets both the revision and the offset back, so tokens could repeat. To prevent that, tokens also follow
-the wall clock.
+the wall clock, which a restore does not set back.
 
 The offset plus etcd's current revision is called the *level*. It is an upper bound of all tokens issued so far. When a
 node places or claims an actor, it raises the offset as needed to keep the level close to the current time in
-microseconds.
+microseconds. Tokens therefore keep growing with time, even if etcd loses its latest data.
 
 After a restore, the level is back at the time of the backup, and so is behind the clock. The next claim therefore
 raises the level to the current time. That is higher than every token from before the restore, because those tokens

@@ -1,8 +1,13 @@
 """The key layout of the actor directory in etcd, and the etcd transactions that update it. No I/O.
 
-<prefix>/<namespace>/nodes/<key>                a NodeInfoProto, under the node's lease
-<prefix>/<namespace>/actors/<type>/<kind><key>  the owner's ID as text, under the owner's lease
-<prefix>/<namespace>/fence                      the offset of fencing tokens, in decimal
+The directory has a key for each node, a key for each placed actor, and one key for fencing::
+
+    <prefix>/<namespace>/nodes/<node>               a NodeInfoProto, under the node's lease
+    <prefix>/<namespace>/actors/<type>/<kind><key>  the owner's ID as text, under the owner's lease
+    <prefix>/<namespace>/fence                      the offset of fencing tokens, in decimal
+
+``<node>`` is the node's ID without its namespace. ``<type>`` and ``<key>`` are the actor's type and key. ``<kind>`` is
+one letter for the data type of the actor's key: ``s`` (string), ``i`` (int32), ``l`` (int64) or ``n`` (no key).
 """
 
 from __future__ import annotations

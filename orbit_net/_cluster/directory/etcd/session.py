@@ -21,9 +21,9 @@ Node C calls an actor that hashing gives to B. Then D calls it::
 Why a stale read is safe
 ------------------------
 
-*For finding an owner*, a stale read is no worse than a stale entry of the owner cache. A node that receives a call
-checks for itself that it owns the actor, and forwards the call if it does not. After a call was forwarded or has
-failed, the next lookup reads through Raft.
+*For finding an owner*, a stale read adds no risk, because nodes also cache the owners of actors and must tolerate stale
+cache entries. A node that receives a call checks for itself that it owns the actor, and forwards the call if it does
+not. After a call was forwarded or has failed, the next lookup reads through Raft.
 
 *For claiming an actor*, which a node does before it activates the actor, a stale read needs more care. Suppose that
 node B reads that the actor's key is attached to B's lease. That was true at a past revision, and B must know that it is
@@ -34,8 +34,8 @@ in two ways, and in neither does B act on a stale read:
 
 1. B's lease ends. By then B has stopped using the lease, whether it expires or B revokes it: see ``Incarnation``.
 2. B releases the actor. etcd's response to the release raises B's floor, the lowest revision that B accepts in a read.
-   If that response was lost, B completes the release before it claims the actor again. So each read that B accepts
-   afterwards includes the deletion::
+   If that response was lost, B repeats the release, and does not claim the actor again until a response has arrived. So
+   each read that B accepts afterwards includes the deletion::
 
        B  releases the actor                 revision 42, which is now B's floor
        A  is assigned the actor, and runs it revision 43
@@ -48,8 +48,11 @@ operator, or a second process with B's name. B may then claim the actor on the b
 Reading through Raft would not remove this risk, because the deletion can also happen while a slow response is on its
 way.
 
-Two safeguards limit the harm of such a deletion. B's incarnation (its membership under that lease) ends, which stops
-B's actors. And B's fencing token is lower than the next owner's, so a store can reject B's writes.
+Two safeguards limit the harm of such a deletion:
+
+- If B's lease was revoked, B stops its actors as soon as it notices the loss of the lease. This safeguard does not
+  cover the deletion of the actor's key alone, which leaves the lease valid.
+- In both cases, B's fencing token is lower than the next owner's, so a store can reject B's writes.
 """
 
 from __future__ import annotations

@@ -11,8 +11,9 @@ therefore avoid depending on stored keys:
 - A protected lease is recognized by its ID, which comes from a reserved range. The keys attached to the lease would not
   identify it anyway, because a newly granted lease has no keys.
 
-There is one exception. While the protection is being turned on node by node, some nodes still have leases with ordinary
-IDs. So a lease is also protected if a node's stored registration is attached to it.
+In one case the rules do depend on a stored key. While the protection is being turned on node by node, some nodes still
+have leases with ordinary IDs. Each node registers in the cluster by writing a key that is attached to its lease. So a
+lease is also protected if such a registration key is attached to it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Rejects invocations while a node is not in the actor directory, so that their callers can try another node.
 
-A node accepts connections and reports its ID even while it is not in the directory. But the node cannot look up an
-actor's owner until it reaches the directory, which may never happen.
+A node *joins* by connecting to the directory and registering there. Even before it has joined, the node accepts
+connections and reports its ID, so callers may send it invocations. But the node cannot look up an actor's owner until
+it can connect to the directory, which may never happen.
 
 An invocation that waited for such a lookup would time out, and its caller could not know that it has not run. A
 rejection shows that the invocation has not run, so a retry is safe.
@@ -11,10 +12,13 @@ These invocations are not rejected:
 - An invocation that needs no lookup, because the node has cached the actor's owner. The node forwards it even without a
   lease.
 - An invocation from a sender without a node ID, such as ``orbit-net invoke`` or Orbit-RS. Those senders do not retry,
-  so the router exempts them.
-- An invocation in the first second after the node's start, if its deadline leaves time to try another node afterwards.
-  It waits for the node to join, and is rejected only if the node has not joined by the end of that second.
+  so a rejection would not help them. The node's invocation router does not apply this gate to them.
 - An invocation that reaches a node which is shutting down and has revoked its lease. The node forwards it.
+
+In the first second after a node's start, the rejection is postponed, because a healthy node joins within that second.
+An invocation waits, and is rejected only if the node has not joined by the end of the second. The wait must not use up
+the time for a retry on another node. So an invocation is rejected immediately if its deadline would leave less than 1 s
+for that retry.
 """
 
 from __future__ import annotations

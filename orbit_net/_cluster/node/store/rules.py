@@ -1,4 +1,8 @@
-"""Decides whether a node may use the state store that it has found, and when it leaves its actors to peers. No I/O."""
+"""Decides whether a node may use the state store that it has found, and what the node does in an outage. No I/O.
+
+If the store keeps failing on one node while it works on a peer, the affected node hands its durable actors to its
+peers.
+"""
 
 from __future__ import annotations
 

@@ -11,8 +11,9 @@ To remove those receipts, the nodes periodically *sweep* the store: they read al
 has no state, and its newest receipt is 24 hours old, the node removes all its receipts. If the actor has a second
 record for receipts (its :mod:`archive`), the node empties that too.
 
-The actor's main record stays in the store. It keeps the times that the actor needs to reject a very late retry
-(:meth:`Receipts.without_results`).
+The actor's main record stays in the store, and keeps the timestamp of the newest receipt that was removed
+(:meth:`Receipts.without_results`). The actor needs this timestamp to reject a very late retry. A call that was first
+sent by that time may have been applied already, although it has no receipt.
 
 The store has an index of due reminders, and listing deleted actors there would avoid the scan. That is not done, for
 three reasons:

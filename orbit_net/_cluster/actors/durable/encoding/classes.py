@@ -1,6 +1,6 @@
 """The converters of classes with fields: dataclasses, named tuples, typed dictionaries and protobuf messages. No I/O.
 
-Converters for an actor's state have the option ``stored`` set. Such a converter rejects an object that would be
+A converter for an actor's state is created with ``stored=True``. Such a converter rejects an object that would be
 different after it is written and read back.
 """
 

@@ -3,13 +3,17 @@
 *Unknown fields* are stored fields that this node's version of the message lacks. Parsing ProtoJSON drops them, so they
 are found by comparing the stored JSON with the JSON of the parsed message.
 
-To write unknown fields back, the runtime must know which object they belong to. Normally it looks them up by the
-identity of the Python object. With Google's protobuf library, identity is no guide: that library copies a message into
-its parent, and replaces a message by overwriting it in place.
+To write unknown fields back, the runtime must know which message they belong to. Normally it looks them up by the
+identity of the Python object. With Google's protobuf library, that lookup would fail in two ways:
 
-So a message of Google's library carries a *marker*: a digest that identifies its unknown fields. The marker is stored
-inside the message, as an undeclared field of the binary format. When the library copies or clears the message, it
-therefore copies or clears the marker too.
+- The library copies a message into its parent. The same message is then a new object, and would lose its unknown
+  fields.
+- The library replaces a message by overwriting it in place. A new message is then the old object, and would inherit the
+  old message's unknown fields.
+
+So a message of Google's library carries a *marker* instead: a digest that identifies its unknown fields. The marker is
+stored inside the message, as an undeclared field of the binary format. When the library copies or clears the message,
+it therefore copies or clears the marker too.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Tags: notes on a JSON value that record what the JSON does not show about the Python value. No I/O.
+"""Attaches *tags* to JSON values, to record what JSON omits, such as a Python class or a time zone. No I/O.
 
 For example, the JSON of an object in a ``Card | Cash`` field does not show which class the object has, so the JSON gets
 the tag ``Card`` or ``Cash``. A tag is one of these strings:
 
 - the class name of a union member;
-- ``as`` followed by an annotation, such as ``as list[int]``, for a union member that is not a class with fields;
+- for a union member that is not a class with fields, its annotation with the prefix ``as``, such as ``as list[int]``;
 - the time zone of a ``time`` or ``datetime``;
 - ``tuple``, for a tuple without an annotation.
 
@@ -19,8 +19,12 @@ A value's tree has one of three forms:
 
 - A string is the value's own tag.
 - An array has a tree for each item of the value, or null for an item without tags.
-- An object can have three sorts of keys. The key ``is`` holds the value's own tag. A key that starts with a dot, such
-  as ``.payments``, holds the tree of that field. The key ``items`` holds an array with the tree of each item.
+- An object is used if the value has tagged fields, or if a list has both its own tag and tagged items. The object can
+  have three sorts of keys:
+
+  - The key ``is`` holds the value's own tag.
+  - A key that starts with a dot, such as ``.payments``, holds the tree of that field.
+  - The key ``items`` holds the array of the items' trees, for a list that also has its own tag.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ The current schema of a type has one line for each field, so a diff shows what h
 single line. An earlier schema is dropped from the file if a later schema has only added to it.
 
 The file also has one line for each upgrade step (the conversion from one schema version to the next). It further
-records each type's *interface*, chiefly the parameters and results of its public methods, with one line for each part.
-Release 0.4.0 ignores the lines of upgrade steps and interfaces.
+records each type's *interface*, chiefly the parameters and results of its public methods. Each method has one line for
+its parameters, and one for its result. Release 0.4.0 ignores the lines of upgrade steps and interfaces.
 """
 
 from __future__ import annotations

@@ -38,7 +38,10 @@ An example
    one field and adds another that could hold its values. The node stops with an error that names the fields and the
    remedies.
 3. The developer writes ``amount: Annotated[int, stored_as("balance")]``. The stored form is now unchanged, and the node
-   starts. If the two fields had really been unrelated, an operator would run ``state accept`` with the error's code.
+   starts.
+
+If the two fields had really been unrelated, an operator would accept the change instead. The error message gives the
+command for that: ``orbit-net state accept``, with an argument that identifies this change.
 
 Admission
 ---------

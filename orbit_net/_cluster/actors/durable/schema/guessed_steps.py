@@ -4,27 +4,32 @@ A node must notice when a class has lost an *upgrade step*: the part of its ``up
 of one version to the next. For that purpose the store keeps a *schema history* of each type, which lists the type's
 schemas and upgrade steps. :mod:`.upgrade_steps` compares the class with that history.
 
-A history that release 0.4.0 has written lists only schemas, so a node has to guess the upgrade steps. It guesses at
-most one: if version N was the first to have a hook, the hook probably converted version N - 1 to N.
-:func:`is_suggested` decides from the schemas whether to make that guess.
+Version 0.4.0 of orbit_net records only schemas in a history. A node that reads such a history has to guess the upgrade
+steps, and guesses at most one. If schema version N was the first to have a hook, the hook probably converted schema
+version N - 1 to N. :func:`is_suggested` decides from the schemas whether to make that guess.
 
-For example, suppose version 1 had no hook and version 2 had one, both under 0.4.0. A later class that has no hook has
-then probably lost the conversion from version 1 to version 2.
+For example, suppose that schema version 1 had no hook and version 2 had one, both under orbit_net 0.4.0. A later class
+that has no hook has then probably lost the conversion from version 1 to version 2.
 
 A guessed upgrade step may not exist, because a class can have a hook that converts nothing. So the node *probes* the
-hook: it calls the hook with placeholders, and observes which fields the hook uses. If the probe does not show the
-guessed upgrade step, the node normally discards the guess and logs a warning.
+hook: it calls the hook on a dummy state, and observes which fields the hook uses. The dummy state has placeholder
+objects instead of values. If the probe does not show the guessed upgrade step, the node normally discards the guess and
+logs a warning.
 
-In three cases the node keeps the guess instead, and rejects the records that would need the upgrade step:
+In three cases, the upgrade step may instead have existed and been deleted. The node then keeps the guess, and rejects
+the records that would need the upgrade step:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
-- This deployment raises the class's version, and the new hook certainly lacks the guessed upgrade step. That is certain
-  if the hook does not touch the state at all when the probe calls it for that step.
+- This deployment raises the class's version, and the hook does not touch the state at all when it is probed for the
+  guessed step. The new hook then certainly lacks the step, but the previous version's hook may have had it.
 
-Release 0.5.0 also guesses an upgrade step for a history of 0.4.0, but records the guess as if a probe had shown the
-step. So a node checks whether a step that 0.5.0 has recorded may be only a guess. If so, the node may discard that step
-too.
+A history may also contain a guess that is not labelled as one. orbit_net 0.5.0 makes the same guess when a history has
+no upgrade steps, but records it as if a probe had shown the step.
+
+So a node with a later orbit_net checks whether a step recorded by 0.5.0 could be such a guess. That is possible if the
+step leads to the first schema version with a hook, and the history also has a later schema version. If the node's own
+probe does not show that step, the node may discard it too.
 """
 
 from __future__ import annotations

@@ -11,15 +11,17 @@ like this::
 The record may also have the field ``steps``. For each earlier version, that field describes the conversion to the next
 version, its *upgrade step* (:class:`UpgradeStep`). Release 0.4.0 drops the field when it writes the record.
 
-The entry of an upgrade step lists the fields that the step converts. If those fields are unknown, the entry has
-``"converts":["state"]`` instead. Release 0.5.0 writes this same entry in two different cases:
+Each item of ``steps`` has a list ``converts``, which names the fields that the upgrade step converts. If those fields
+are unknown, the list is ``["state"]``, which stands for the whole state. Release 0.5.0 writes ``["state"]`` in two
+different cases:
 
 - It has seen ``upgrade_state`` perform the upgrade step.
 - It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
 
-Only a guessed upgrade step may be discarded later, so the record must distinguish a guess from a step that was seen.
-Releases after 0.5.0 therefore add the mark ``"certain":true`` to the entry once they have checked the upgrade step and
-decided to keep it. A marked upgrade step is never discarded as a wrong guess.
+A later node may discard a guess that seems wrong, but must not discard an upgrade step that was seen. Releases after
+0.5.0 therefore check such an item only once, and add the mark ``"certain":true`` if they keep the step. So the mark
+means either that the step was seen, or that it was guessed and the check has kept the guess. A marked upgrade step is
+never discarded as a wrong guess.
 
 Release 0.5.0 drops the mark when it writes the record.
 

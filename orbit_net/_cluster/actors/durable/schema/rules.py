@@ -1,8 +1,11 @@
 """Compares two schemas, to find what happens to values that were stored in one and are read in the other. No I/O.
 
 Three rules in :data:`RULES` cannot be checked on just two schemas, because they depend on the order of several
-deployments: "replaced", "restored" and "reused". :mod:`.history` checks those three. It also uses that order to discard
-some of the changes that this module reports, such as a rename that no single deployment has made.
+deployments: "replaced", "restored" and "reused". :mod:`.history` checks those three.
+
+:mod:`.history` also discards some of the changes that this module reports. Suppose that one deployment removes a field,
+and a later deployment adds another. Comparing the first schema with the last, this module may report a rename.
+:mod:`.history` discards that rename, because no single deployment has made both changes.
 """
 
 from __future__ import annotations

@@ -14,9 +14,9 @@ A *probe* calls the hook with a dict that has *placeholders* instead of values. 
 placeholder. Almost any other use, such as arithmetic or a comparison, raises an exception that ends the call and names
 the placeholder's field.
 
-If the hook returns normally, the probe finds the changed fields by comparing the returned dict with the original. The
-dict also records which fields the hook has looked up, because a placeholder cannot notice a few uses, such as
-``is None``.
+If the hook returns normally, the probe finds the changed fields by comparing the returned dict with the original. Some
+uses of a field, such as the test ``is None``, neither change the dict nor make the placeholder raise its exception. To
+detect those uses, the dict also records which fields the hook has looked up.
 
 The result of a probe is an :class:`Effect`. Its ``paths`` are the fields that the hook has used, and ``is_complete`` is
 whether the hook ran to its end. The table gives the effects of some *upgrade steps* (the hook's code for one version)

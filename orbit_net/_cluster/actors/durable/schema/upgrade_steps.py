@@ -1,6 +1,7 @@
 """Finds the conversions that a class's ``upgrade_state`` lacks. No I/O.
 
-An *upgrade step* converts a state of one version to the next. Upgrade step 1 converts version 1 to version 2.
+A class converts old states in its ``upgrade_state`` hook. An *upgrade step* is the part of that hook that converts a
+state of one version to the next. Upgrade step 1 converts version 1 to version 2.
 
 Suppose that an upgrade step converts a balance from cents to euros, and that a later class loses this step. A node must
 notice the loss, or it would read old balances as euros. Comparing types does not reveal the loss, because cents and
@@ -8,14 +9,19 @@ euros may both be integers. Checking that the hook changes each old record does 
 step leaves a balance of zero unchanged.
 
 So a node *probes* each upgrade step: it calls the ``upgrade_state`` hook with placeholders instead of values, and sees
-which fields the hook converts. It records those fields in the type's *schema history* in the store. A field does not
-count as converted if the hook only fills in its default, or only removes a field that the class lacks.
+which fields the hook converts. It records those fields in the type's *schema history* in the store.
+
+Two changes do not count as conversions, because the class would make them without the hook. One is giving a new field
+its default value. The other is removing a stored field that the class no longer has.
 
 Every later version of the class must still convert the recorded fields. If a class no longer converts one, it has a
 *gap*, and the node does not read a record that needs the missing conversion.
 
-A correct class may have raised its version without converting anything. So a class need not have an upgrade step that
-the history has never recorded. The exception is a class that sets ``strict_upgrades``.
+A correct class may have raised its version without converting anything. So a node normally requires only those upgrade
+steps that the schema history records.
+
+There is one exception: a class that sets ``strict_upgrades`` must have an upgrade step whenever it raises its version.
+The setting is not retroactive, so a step that was optional in an earlier deployment stays optional.
 
 For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
 
@@ -24,24 +30,27 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
     if version == 2:
         data = {name: value for name, value in data.items() if value is not None}
 
-1. Version 2 starts. The probe of upgrade step 1 ends at the division, so the history records that it converts
-   ``state.balance``.
-2. Version 3 starts. No placeholder is None, so upgrade step 2 has no effect in the probe, and is recorded as converting
-   nothing. It still runs on every record of version 1 or 2.
-3. A later class loses upgrade step 1. Its probe no longer uses ``state.balance``, which is a gap. A record of version 1
-   fails and stays as it is, until the upgrade step is back or an operator accepts the gap. Records of version 2 are
-   read.
-4. A later class loses upgrade step 2. The history lists no field for that upgrade step, so the loss goes unnoticed, and
-   nothing fails.
+- A node starts with version 2 of the class. It probes upgrade step 1, by calling the hook with placeholders instead of
+  values. Dividing the placeholder of ``balance`` raises an exception that names this field. So the schema history
+  records that upgrade step 1 converts ``state.balance``.
+- A node starts with version 3, and probes upgrade step 2, which drops the values that are None. The probe passes
+  placeholder objects instead of values, so nothing is dropped. Upgrade step 2 is therefore recorded as converting
+  nothing. It still runs on every record of version 1 or 2.
+- A later class loses upgrade step 1. The history lists a conversion of ``state.balance``, but the hook no longer uses
+  that field. This missing conversion is a gap: reading a record of version 1 fails, and leaves the record unchanged.
+  Such reads fail until the upgrade step is back or an operator accepts the gap, but records of version 2 stay readable.
+- A later class loses upgrade step 2. The history lists no field for that upgrade step, so the loss goes unnoticed, and
+  nothing fails.
 
-As upgrade step 2 shows, a step may exist although the probe finds no field that it converts. So a probe has three
-possible outcomes:
+A probe can miss an upgrade step that exists, such as a step that only drops the values that are None. So a probe has
+three possible outcomes:
 
 - It *sees* an upgrade step if the hook uses a field.
 - It *rules out* an upgrade step if the hook returns the state without touching it.
 - In any other case it is inconclusive.
 
-A history that release 0.4.0 has written has no upgrade steps, so a node has to guess them: see :mod:`.guessed_steps`.
+Version 0.4.0 of orbit_net records only a type's schemas in the store, and not its upgrade steps. For a type that 0.4.0
+has recorded, a node has to guess the upgrade steps: see :mod:`.guessed_steps`.
 
 A node never runs the hook on sample values. Only the command ``orbit-net state check`` does.
 """
