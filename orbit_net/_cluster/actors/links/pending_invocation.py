@@ -83,8 +83,8 @@ class PendingInvocation:
     def wire(self, now: float, *, unidentified: bool) -> WireMessage:
         """Return the request in the form that the peer accepts, with its remaining timeout and the target's lease.
 
-        A ``unidentified`` peer has not identified itself. Raises :class:`ConfigurationError` if the arguments cannot be
-        converted for it.
+        ``unidentified`` is true if the peer has not answered the handshake. Raises :class:`ConfigurationError` if the
+        arguments cannot be converted for such a peer.
         """
         message = self.message
         content = message.content
