@@ -211,13 +211,14 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     "pure": (
         "Typical calls with protobuf in pure Python",
         """These are the typical calls again, with `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`. That setting
-        does not affect orbit_net's own generated messages, so the table omits them.""",
+        does not affect orbit_net's own generated messages, so the table has no rows for them.""",
         {title: _relative(work) for work, title in _TYPICAL.items() if work != "one-row"} | _LARGE,
     ),
     "arrays": (
         "Vectors as NumPy arrays",
-        """This is the typical call that returns 16 vectors, but client and server keep the vectors in NumPy arrays.
-        orbit_net's messages are generated with `--arrays`.""",
+        """This benchmark repeats the column "16 vectors" of [Typical calls](#typical-calls), where each reply has 16
+        vectors of 1,536 floats. Here, client and server keep the vectors in NumPy arrays. orbit_net's messages are
+        generated with `--arrays`.""",
         {"16 vectors": _relative("numpy")},
     ),
     "fan-out": (
