@@ -48,13 +48,17 @@ delivered the handler has its exception; cleanup runs true           false      
 expired   the cleanup has taken too long              true           false                 irrelevant
 ========= =========================================== ============== ===================== ================
 
-``_delivered`` is already true in *requested*, although the handler does not have its exception yet. The flag means only
-that this class has nothing more to do for the delivery: asyncio raises the exception when the task next runs.
+In the state *requested*, the flag ``_delivered`` is already true, although the handler has not got its CancelledError
+yet. The flag means only that :class:`Cancellation` need do nothing more to raise that exception. asyncio raises it when
+the task next runs.
 
-In *pending*, ``inner`` is not a shield, with one exception. Suppose that one of the handler's own scopes, such as a
-timeout, is cancelled, and the call is cancelled just afterwards. The handler's scope must catch its own CancelledError.
-But anyio lets the scope catch it only while a shield hides the cancelled ``outer``. So ``inner`` becomes a shield for
-that one step.
+Of the two cancel scopes around the handler, ``outer`` is cancelled with the call, and ``inner`` can shield the handler
+from ``outer``. In the state *pending*, that shield is off, with one exception.
+
+Suppose that one of the handler's own scopes, such as a timeout, is cancelled, and the call is cancelled just
+afterwards. The handler's scope must catch its own CancelledError. But anyio lets a scope do that only if no cancelled
+scope is visible further out. So ``inner`` hides ``outer`` from the moment that the handler resumes until its next
+await.
 
 The transitions between the states are:
 
@@ -84,8 +88,9 @@ The client cancels while this handler waits for ``commit``::
 
 1. The handler's own shield keeps ``outer.cancel()`` from having any effect. The state is *pending*, and the commit
    finishes.
-2. The handler has now left its shield, and none of its own scopes is cancelled. So :class:`Cancellation` makes
-   ``inner`` a shield and calls ``Task.cancel()``. The state is *delivered*, and this await raises CancelledError.
+2. The handler has now left its shield, and none of its own scopes is cancelled. Nothing holds the cancellation back any
+   more, so :class:`Cancellation` calls ``Task.cancel()``, and this await raises CancelledError. To protect the cleanup,
+   it also makes ``inner``, its own scope around the handler, a shield. The state is *delivered*.
 3. This await runs to its end, because ``inner`` shields it from ``outer``.
 
 One dependence on anyio's internals

@@ -1,4 +1,4 @@
-"""Backpressure for a client or server call: queues the tasks that wait to send while the stream's queue is full."""
+"""Backpressure for a client or server call: makes sending tasks wait while the stream's send buffer is full."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """The protoc plugin ``protoc-gen-orbit_net``, which generates stubs, service bases and optionally messages.
 
-protoc runs it with ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, and buf can run it too. With these two
-options, the plugin writes the same files as ``orbit-net gen``:
+protoc runs it with ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, and buf can run it too. The second flag
+passes two options to the plugin, ``messages`` and ``out``. With both, the plugin writes the same files as
+``orbit-net gen``:
 
 - ``out`` repeats the output folder, because protoc does not pass that folder to a plugin. Without ``out``, the plugin
   cannot see which files exist there, so it omits each ``__init__.py`` whose only purpose is to mark a package.

@@ -4,9 +4,11 @@ The problem
 -----------
 
 Programs subclass grpclib's channel and override these methods, for example to check the server's certificate. grpclib
-runs ``__connect__`` before each call, and sends the call on the connection that it returns. The native channel (the
-orbit_net channel behind this adapter) works differently: it connects in a task of its own, and may retry a call on a
-later connection. Neither behaviour may bypass the program's check.
+runs ``__connect__`` before each call, and sends the call on the connection that it returns.
+
+This adapter sends its calls through an orbit_net channel, the *native channel*, which works differently. It connects in
+a task of its own, and can retry a call on a later connection. The program's check must cover every connection that the
+native channel uses, including one for a retry.
 
 The idea
 --------
@@ -15,7 +17,8 @@ A channel without overrides leaves connecting to the native (orbit_net) channel.
 ``__connect__`` runs in two places, so that no request is ever sent on a connection that the override has not accepted:
 
 - Before each call, in an interceptor. As in grpclib, ``__connect__`` runs in the caller's context, and any exception
-  goes to the caller. The new connection then waits until the native channel takes it.
+  goes to the caller. If ``__connect__`` opens a new connection, the adapter keeps that connection waiting until the
+  native channel needs one.
 - In the native channel's connector, which is that channel's only source of connections. The connector normally just
   takes the waiting connection. It runs ``__connect__`` itself in two cases:
 

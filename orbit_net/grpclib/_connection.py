@@ -3,8 +3,9 @@
 Programs reach into grpclib's protocol object to check the server's certificate, to see whether the connection is still
 open, and to close it. :class:`Link` provides the attributes that they use for these purposes.
 
-A new link carries no HTTP/2 yet. HTTP/2 starts only when the orbit_net channel behind the grpclib adapter takes
-:attr:`Link.stream`.
+A :class:`Link` does not implement HTTP/2. It holds the connection's byte stream, in :attr:`Link.stream`. orbit_net's
+replacement for grpclib's ``Channel`` sends its calls through an ordinary orbit_net channel. When that ordinary channel
+needs a connection, it gets the link's byte stream, and only then starts HTTP/2 on it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """Reads and writes trace context in gRPC headers, with fast paths for the W3C format.
 
 The headers are those of an OpenTelemetry propagator: by default ``traceparent``, ``tracestate`` and ``baggage``.
-Running a propagator adds about a third to a call's CPU time, so it is bypassed in the common cases: forwarding an
-unsampled ``traceparent``, and writing the header of a plain span.
+Running a propagator adds about a third to a call's CPU time, so it is bypassed in two common cases:
+
+- Forwarding the ``traceparent`` of a trace that is not sampled.
+- Writing the ``traceparent`` of a span that has no ``tracestate``, if the context holds nothing else, such as baggage.
 """
 
 from __future__ import annotations

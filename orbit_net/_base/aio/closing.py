@@ -12,10 +12,10 @@ because context variables show only which work a task descends from.
 
 So a descendant waits for the close, as an unrelated task would. If that causes a deadlock, a time limit ends it:
 
-- The drain of a server or an ``OrbitNode``, and a close with a grace period, have timeouts of their own. When those
-  expire, the drain or close stops waiting for the work.
-- The close or drain of an ``ActorServer`` or an ``ActorNode`` relies on a time limit in the descendant. An actor's
-  descendant stops waiting after 30 s, and logs a warning.
+- Some operations have a timeout of their own, after which they stop waiting for the work. That is true of draining a
+  server or an ``OrbitNode``, and of any close that has a grace period.
+- An ``ActorServer`` or an ``ActorNode`` closes and drains without a timeout, so the descendant limits its own wait. If
+  an actor has started the descendant, the descendant stops waiting after 30 s, and logs a warning.
 - In all other cases, the descendant stops waiting after 10 s (``Caller.grace``), and logs the same warning.
 """
 

@@ -10,8 +10,8 @@ method has a fault:
 - The method for server streaming keeps the call inside an async generator. Nothing closes that generator when the
   caller stops reading early, so the call would be cancelled only by the garbage collector.
 
-Stubs on other libraries' channels keep the original behavior. Forks and vendored copies are not patched, since they may
-have changed these methods. See :mod:`orbit_net._rpc.client.betterproto_forks`.
+Stubs on other libraries' channels keep the original behavior. Forks and vendored copies of betterproto are not patched,
+since they may have changed these methods. See :mod:`orbit_net._rpc.client.betterproto_forks`.
 """
 
 from __future__ import annotations

@@ -7,8 +7,9 @@ valid messages never need it.
 
 JSON has two fallbacks:
 
-- If a compiled JSON writer rejects a message, the message's own class serializes it to bytes. Those bytes are parsed,
-  and the compiled writer converts the result.
+- If a compiled JSON writer rejects a message, the message's own class serializes it to bytes, which are then parsed
+  back. That round trip yields a valid message: for example, a field that held ``None`` now has its default. The
+  compiled writer then converts this valid copy.
 - If a class cannot be compiled at all, the class's own ``to_json`` converts the message.
 
 The second fallback also serializes the message and parses it back first. Without that step, ``to_json`` could write a

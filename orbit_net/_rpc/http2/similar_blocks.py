@@ -5,10 +5,12 @@ Requests of one method mostly differ in a few values, such as a request ID or th
     ┌ pseudo-headers ┬ grpc-timeout: 9873m ┬ te, content-type, metadata ┬ x-request-id: … ┐
     └ the same bytes ┴─────── read ────────┴────── the same bytes ──────┴───── read ──────┘
 
-A binary search over the two blocks finds the fields that differ, and the other fields are taken from the earlier
-result. That is safe because each comparison starts at the beginning of a field: from there, equal bytes mean equal
-fields, as long as the dynamic table is unchanged. The next block usually differs in the same fields, so their positions
-are kept and tried first.
+To find the next field that differs, the decoder bisects for the longest run of fields whose bytes are equal in both
+blocks. It takes those equal fields from the earlier result.
+
+That is safe because each comparison starts at the beginning of a field: from there, equal bytes mean equal fields, as
+long as the dynamic table is unchanged. The next block usually differs in the same fields, so their positions are kept
+and tried first.
 """
 
 from __future__ import annotations

@@ -10,9 +10,9 @@ sees the same thing in both cases: a handler that awaits for a long time.
 The idea
 --------
 
-Infer the queue from latency, and then test the inference. The *baseline* is the latency of the fastest call, and any
-latency above it counts as time in the queue. A call that is far faster than the mean, such as a cache hit, has bypassed
-the queue. It does not set the baseline, and the steps below ignore it.
+Infer the queue from latency, and then test the inference. The steps below ignore any call that is far faster than the
+mean, such as a cache hit, because it has bypassed the queue. The *baseline* is the latency of the fastest remaining
+call. Any latency above the baseline counts as time in the queue.
 
 1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. So a limit on
    concurrency starts only when four signs come together:
@@ -23,17 +23,21 @@ the queue. It does not set the baseline, and the steps below ignore it.
    - Concurrency has grown meanwhile.
 
    An outage, a long poll or a long tail of latencies does not show all four signs.
-2. **Rule out a jump.** A call in a queue is slow because many calls are ahead of it. If a call is much slower than the
-   number of running calls can explain, the backend itself has suddenly slowed. That call's latency becomes the new
-   baseline, and no limit starts.
+2. **Rule out a jump in the backend's own latency.** Behind a queue, latency grows in proportion to the number of
+   running calls. If a call's latency has grown much more than that number has, the backend itself has suddenly slowed.
+   That call's latency becomes the new baseline, and no limit starts.
 3. **Limit.** The first limit aims to halve the latency. The server looks up the last time that calls took about half as
    long as now, and uses the concurrency of that time as the limit. From there the limit is adjusted like any
    :class:`RunningLimit`.
-4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). If concurrency has fallen to a
-   quarter and latency has not halved, the backend itself has become slow. The limit ends, and that latency is the new
-   baseline.
-5. **Try again.** If calls keep timing out for four times the length of their timeout, the server tries a limit again.
-   It does so only for a method that a limit has helped before.
+4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). While calls remain slow, the limit
+   keeps falling. At a quarter of the peak concurrency, latency should be a quarter of its peak too, but half is
+   accepted, since a backlog may still be draining.
+
+   If latency has not even halved by then, the backend itself has become slow. The limit ends, and the current latency
+   is the new baseline.
+5. **Try again.** Calls may keep timing out after step 4 has ended the limit. Once that has lasted for four timeouts
+   (4 s if the timeout is 1 s), the server tries a limit again. The server does so only for a method that a limit has
+   helped before.
 
 Step 5 lets the server recover after the backend has hung. During the hang, step 4 ends the limit, and a long queue
 builds up at the backend. When the backend recovers, that queue still makes every call late. The server therefore sees

@@ -11,9 +11,9 @@ too.
 The idea
 --------
 
-Require both signs, long waits and timeouts, in the same calls and repeatedly. The only evidence of overload is a series
-of calls that have missed their deadlines after spending nearly all of their time in a queue. The rule that then applies
-depends on the queue:
+Neither a long wait nor a timeout proves overload, so require both in the same call. That call has missed its deadline
+after spending nearly all of its time in a queue. Only a series of such calls is evidence of overload. There are two
+sorts of queue, and each has its own rule for shedding calls:
 
 - :class:`WaitLimit` is for a queue that we own, in which a call waits before it starts. It sheds the calls that have
   waited too long.

@@ -4,18 +4,19 @@
         await Work(method(), pacer, name)
 
 While the event loop is busy, the pacer runs a callback once in each *pass* (iteration) of the loop. The callback adds
-to the *allowance*, which is the time that starting calls may use. If any allowance is available, the callback then
-wakes the next batch of waiting tasks.
+to the *allowance*, a budget of loop time. Each call that starts spends some of that budget. If any allowance is
+available, the callback then wakes the next batch of waiting tasks.
 
-The callback stops running once no work waits, the allowance is full, and handlers have used little of the last pass. So
-the pacer keeps no task, timer or callback on an idle loop.
+The callback stops running once no work waits, handlers have used little of the last pass, and the allowance is back at
+10 ms or more. So the pacer keeps no task, timer or callback on an idle loop.
 
 The callback also stops if all waiting calls are held back by :mod:`.spacing`, which lets them start only at a later
 time. A task then sleeps until the first of those calls may start, and restarts the callback. The task sleeps for at
 most 10 ms, because a running call that ends can let the waiting calls start earlier.
 
-The pacer uses two clocks. Every point in time comes from the loop's clock, as deadlines do. The durations of steps and
-passes come from a separate *stopwatch*, because some loops update their clock just once per pass.
+The pacer uses two clocks. Every point in time comes from the loop's clock, as deadlines do. A separate *stopwatch*
+times each pass, and each *step*: the code of a task between two awaits. The loop's clock could not do that, because
+some loops update it just once per pass.
 """
 
 from __future__ import annotations

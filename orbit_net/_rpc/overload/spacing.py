@@ -47,8 +47,9 @@ If the prediction is wrong, five safeguards limit the harm:
   others.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
 - Spacing soon stops delaying calls that only wait, such as long polls, or calls to a backend that has stopped
-  responding. Spacing continues beyond 0.25 s only if the method's calls really compute, and keep the loop at least
-  about half busy.
+  responding. If no call has resumed and computed 0.25 s after spacing started, all waiting calls may start. Each
+  computation postpones that moment by twice its own duration. So spacing continues only while the method's calls keep
+  the loop at least about half busy.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ Only passes renew the allowance, never a timer. An idle loop runs its passes qui
 allowance while the loop has nothing to do. And calls still start if the clock is frozen, as in some tests.
 
 The allowance covers a call up to its first await. A method that computes after an await is handled by :mod:`.spacing`,
-which makes its calls start at intervals. Until such a method's next call may start, the method is *booked*, and rounds
-skip its tickets.
+which makes its calls start at intervals. During each interval the method counts as *booked*: rounds skip its tickets,
+so none of its new calls starts.
 
 An example
 ----------
@@ -36,8 +36,9 @@ that arrives meanwhile is answered between two calls.
 The cost
 --------
 
-Because the queue reorders work, some calls finish later than they would without it. Two guaranteed shares bound that
-delay:
+The queue lets other tasks run between waiting calls, and does not always start the oldest call first. So some calls
+finish later than they would without the queue. To bound that delay, the queue guarantees waiting work two shares of
+time:
 
 - Queued work gets two thirds of the loop's time when other tasks are busy too.
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.

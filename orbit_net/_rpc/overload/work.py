@@ -12,8 +12,8 @@ The idea
 :class:`Work` puts itself between the task and the handler's coroutine, and reads the stopwatch before and after each
 *step*, which is the code between two awaits. It uses the times in three ways:
 
-- The duration of the first step is charged to the allowance of :mod:`.start_queue`: the time that starting calls may
-  use.
+- The duration of the first step is subtracted from the *allowance* of :mod:`.start_queue`. That allowance is the budget
+  of loop time for the first steps of all calls.
 - The first step that computes after an await gives :mod:`.spacing` the cost of the method.
 - A step that computes after an await may have had to wait for the busy loop before it could run. The sum of these waits
   is the call's ``lag``. If calls miss their deadlines because of their lag, the server starts to limit how many of them
@@ -31,8 +31,9 @@ A handler parses its request for 1 ms, awaits a database, and then builds a repo
 1. The first step takes 1 ms from the allowance.
 2. The second step takes nothing from the allowance. It is longer than 0.5 ms, so it counts as computing, and its 20 ms
    become a sample of the method's cost.
-3. Suppose that the loop was busy before the second step, so that the task may have waited up to 60 ms to resume. The
-   call's ``lag`` is then 60 ms, which :meth:`Work.finish` reports as time in a queue.
+3. The loop does not report when the database's response made the task ready, so :class:`Work` uses an upper bound on
+   the wait. Suppose that the loop was busy for 60 ms before the second step. All 60 ms then count as the call's
+   ``lag``, which :meth:`Work.finish` reports as time in a queue.
 """
 
 from __future__ import annotations

@@ -31,12 +31,13 @@ a class with a hook     the attempt continues to the end, because the program's 
 Cancellation
 ------------
 
-A reading keeps its progress when its task is cancelled. If it started over each time, a program that polls with a short
-timeout would never get a large message.
+A task may be cancelled while it waits for a message to be decoded. The message's :class:`Reading` then keeps what it
+has decoded so far, and the next receive continues from there. If decoding started over each time, a program that polls
+with a short timeout would never get a large message.
 
 If the program never receives again, the interrupted decoding must not block its lane, the queue in which other messages
-wait to be decoded. So the next reading in that lane first finishes the interrupted decoding, and then decodes its own
-message.
+wait to be decoded. So the next :class:`Reading` in that lane first finishes the interrupted decoding, and then decodes
+its own message.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Blocking calls in Pyodide, which has one thread and one event loop. A caller waits by suspending its stack (JSPI)."""
+"""Support for the blocking API in Pyodide, the build of Python for WebAssembly.
+
+Pyodide has one thread and one event loop, so a caller that blocked the thread would stop the loop too. The caller
+therefore waits by suspending its stack, while the loop keeps running. That needs a WebAssembly feature called
+JavaScript Promise Integration (JSPI).
+"""
 
 from __future__ import annotations
 

@@ -50,24 +50,26 @@ see when the piece ends.
 An example
 ----------
 
-The window has ended, and the queue is empty. Connection A has three messages of 30,000 bytes, and then connection B has
-one of 5,000 bytes. Each piece counts 128 bytes more, for its fixed cost.
+Suppose that the current pass has used up its 10 ms for input (its window), so further pieces must wait. The queue is
+empty so far. Connection A has three messages of 30,000 bytes, and then connection B has one of 5,000 bytes. Each piece
+counts 128 bytes more, for its fixed cost.
 
 1. A's pieces get the tags 30,128, 60,256 and 90,384. B's piece gets 5,128.
 2. The next round starts with B's piece, although that piece came last.
 3. If each of A's pieces takes 6 ms, two of them start within the round's window of 10 ms. The third stays in the queue,
    at the same position.
-4. The round has used up its window, so three passes without a round follow. Then the third piece runs.
+4. The round has used up its window, so three passes without a round follow. A small call needs that many to read its
+   request, run its handler and write its response. Then A's third piece runs.
 
 The length of a round
 ---------------------
 
-A round (one batch of waiting pieces) normally gets longer if other tasks make the loop's passes long. That lets input
-keep its share of the loop.
+A round (one batch of waiting pieces) normally may run for 10 ms. If other tasks take much time in each pass of the
+loop, that time limit grows in proportion, up to 60 ms. That lets input keep its share of the loop.
 
-Under overload, rounds would keep growing, because the other tasks are then mostly the calls that earlier rounds have
-read. A longer round would read more calls, which would make the next pass and its round longer still, until heartbeats
-came too late.
+Under overload, this growth would feed itself if nothing stopped it. The other tasks are then mostly the handlers of the
+requests that earlier rounds have read. A longer round would read more requests, whose handlers would make the next pass
+and its round longer still, until heartbeats came too late.
 
 So, as an exception, rounds keep their basic length when both of these signs of overload are present:
 
@@ -80,8 +82,9 @@ The pacer
 The *pacer* is a separate queue, in which calls wait to start after their input was read. It starts them mostly by age,
 and sheds calls if their waits show overload. ``docs/internals/overload.md`` shows how the two queues work together.
 
-Unlike the pacer, this module's queue never sheds anything. Its length is still bounded, because each waiting piece is a
-task of a connection or a stream, and the numbers of connections and streams are limited.
+Unlike the pacer, this module's queue never sheds anything. Its length is still bounded. Each entry is a task that waits
+to process input for a connection or a stream, and a task has at most one entry. The number of those tasks is limited,
+because the numbers of connections and streams are.
 """
 
 from __future__ import annotations

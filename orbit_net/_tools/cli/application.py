@@ -1,7 +1,7 @@
 """The table of ``orbit-net`` commands, which lets the help list them without importing them.
 
-A command needs the extra ``cli``, which installs typer, unless its entry in the table sets ``is_plain``. The command's
-module has one of three forms:
+Most commands need typer, an optional dependency that ``orbit-net[cli]`` installs. A command whose entry in the table
+sets ``is_plain`` does not. The command's module has one of three forms:
 
 - A single typer command defines ``run``, a function with typer's annotated parameters. Its docstring is the help, and
   it returns the exit status, or None for 0. A parameter that is a dataclass, such as :class:`ConnectionOptions`,

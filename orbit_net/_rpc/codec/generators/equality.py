@@ -1,7 +1,8 @@
 """Compiles ``==`` for a protobuf message class.
 
-The comparison goes field by field. An array equals a list of the same elements, and a field that is NaN in both
-messages counts as equal.
+The comparison goes field by field. A repeated field may hold an array, such as an ``array.array`` or a NumPy array,
+instead of a list. Such an array equals a list of the same elements. A field that is NaN in both messages counts as
+equal.
 """
 
 from __future__ import annotations

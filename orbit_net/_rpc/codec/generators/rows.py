@@ -15,7 +15,8 @@ field at most once. Any other row is a *miss*. The loop stops before a miss, and
 Three rules ensure that a program cannot tell which of the two has decoded a row:
 
 - The loop raises no error of its own. An invalid row is a miss, so the general decoder raises the error.
-- A row has no effect until it is complete, and runs none of the program's code. So decoding it again is harmless.
+- The loop stores a row only once it has decoded all of it, and runs none of the program's code. So if the loop stops
+  within a row, the general decoder can safely decode that row again.
 - The loop counts memory and work exactly as the general decoder does. It charges the memory to the message's memory
   budget (:class:`~orbit_net._rpc.codec.runtime.Blocks`), and reports the work to :mod:`orbit_net._rpc.codec.meter`.
 

@@ -1,7 +1,8 @@
 """Checks that our compiled encoders and decoders are safe to use with the installed pure-Python protobuf.
 
-The compiled code uses the private attributes of protobuf's messages. So both implementations decode and encode a sample
-message, and their bytes and those private attributes must be equal.
+The compiled code uses the private attributes of protobuf's messages. To check that it uses them correctly, this module
+decodes and encodes a sample message twice: with our compiled code, and with protobuf's own. Both runs must produce the
+same bytes, and the same values in those private attributes.
 """
 
 from __future__ import annotations

@@ -17,9 +17,10 @@ runs a *survey*, which visits all open calls and adds up the memory of their req
 The server is in one of three states:
 
 - *Free*: neither of the conditions below holds, and the budget has no effect.
-- *Crowded*: the requests hold more than the budget. With the default budget, half of the process's memory must be in
-  use as well. Large messages then wait, and a call whose large message has stopped arriving is ended.
-- *Danger*: nine tenths of the process's memory are in use, and a worst-case estimate of the requests' memory exceeds
+- *Crowded*: the requests hold more than the budget. With the default budget, there is a second condition: the process
+  uses at least half of its memory limit. In this state, large messages wait, and a call whose large message has stopped
+  arriving is ended.
+- *Danger*: the process uses nine tenths of its memory limit, and a worst-case estimate of the requests' memory exceeds
   the budget. The server then ends calls, starting with those of the connection that holds the most.
 
 Configuring a small budget does not make the server enter *danger* sooner. For that state, the worst-case estimate must
@@ -35,8 +36,8 @@ hold on to them.
 2. The process passes 2 GiB, and a survey finds more than 1 GiB of requests. The server is *crowded*: that client's
    large messages wait, and are admitted one at a time (rule 3 below).
 3. Another client sends a large message. Its connection holds little, so the next survey admits it (rule 2).
-4. The process reaches 3.2 GiB, which is 80% of its limit. The first client's messages are no longer admitted one at a
-   time, but wait until handlers free memory.
+4. The process reaches 3.2 GiB, which is 80% of its limit. Now none of the first client's large messages is admitted,
+   not even one at a time, until handlers free memory.
 5. If the process still reaches 3.6 GiB, it is in *danger*. Calls of the first client end with RESOURCE_EXHAUSTED.
 
 Waiting
@@ -51,8 +52,9 @@ each group, it starts with the connection whose requests hold the least memory. 
 1. The message fits the budget, because memory was freed.
 2. The other requests of the message's connection hold at most 1/32 of the budget, and the *reserve* is not used up. The
    reserve is an extra half of the budget, kept for this rule so that one greedy client does not delay the others.
-3. No other admitted message is in progress, so this rule admits one message at a time. A message is in progress until
-   its handler gets it. But a message that is still arriving one second after its admission no longer counts.
+3. No other admitted message is in progress. A message is *in progress* from its admission until its handler gets it, so
+   this rule admits one message at a time. There is one exception: a message that is still arriving one second after its
+   admission stops counting as in progress.
 
 Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
 
@@ -61,8 +63,9 @@ input. So rule 3 is suspended while the handlers of other calls hold more than h
 
 Even then, rule 3 still admits a message in two cases:
 
-- The process has memory to spare: less than 80% is in use, and the budget is the default one. Without this exception,
-  the message could wait for the handler of an idle stream, which may never free its memory.
+- The process uses less than 80% of its memory limit, and the program has not configured a budget of its own. The reason
+  is that the handler of an idle stream may hold its last request for ever. A message that waited for that memory would
+  never be admitted, although the process has memory to spare.
 - The message needs no additional memory, because it is no larger than the previous message of its call. The handler
   drops the previous message when it gets the new one.
 
@@ -87,8 +90,11 @@ The cost
 --------
 
 A survey visits every call, to add up the memory of the requests. So a server that is within its budget runs a survey
-only when a cheaper check shows a need. The cheaper check reads how much memory the process uses. A survey follows only
-if the process is filling up, or if the requests may exceed a configured budget.
+only when a cheaper check shows a need. The cheaper check leads to a survey in two cases:
+
+- The operating system reports that the process uses much of its memory limit.
+- The program has configured a budget, and the requests might have outgrown it. To estimate that, the check adds the
+  bytes handled since the last survey to that survey's total.
 
 To trigger that check, readers and decoders report how many bytes they have handled. The check runs after every 64 KiB
 to 16 MiB of reported bytes: the less memory is left, the more often. Apart from these reports, the budget does no

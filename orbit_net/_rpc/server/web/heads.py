@@ -1,4 +1,4 @@
-"""The fast path for the heads of HTTP/1.1 requests: a parser of their plain form, and a cache of dispatch decisions.
+"""The fast path for HTTP/1.1 request heads: a parser for the usual, simple syntax, and a cache of dispatch decisions.
 
 A *head* is the request line and the headers. Parsing one with h11 and dispatching it takes as long as the rest of a
 small call. Caching whole heads does not help, because real ones differ: in a trace ID, a request ID, a signature or a

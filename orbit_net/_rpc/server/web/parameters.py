@@ -1,8 +1,8 @@
 """Converts the path variables and query parameters of a REST call to the JSON value of its request.
 
 HTTP clients write the same value in different forms, such as ``true``, ``t`` or ``1``, and ``90s`` or ``1m30s``. This
-module accepts the common forms. It passes a scalar in any other form on unchanged, and the JSON reader then rejects it.
-An unknown enum name is rejected here, because the JSON reader would ignore it.
+module accepts the common forms. A scalar in any other form goes unchanged to the JSON reader, which rejects it. An
+unknown enum name is rejected here, because the JSON reader would ignore it.
 """
 
 from __future__ import annotations
