@@ -33,6 +33,7 @@ Fan-out, server threads and most cluster benchmarks get more time.
 
 The tables use this notation:
 
+- **n** is the number of repetitions.
 - **A pair** such as 40/50 µs gives the CPU time per call of the **client/server**, each summed over all its threads.
 - **×** marks a ratio to the figure in the table's first row, unless the section names another baseline. The ratio is
   computed within each repetition, before the median is taken.
@@ -494,7 +495,7 @@ def section(name: str, samples: Samples) -> str:
     if not rows:
         return ""
     repetitions = max(len(values) for peer in samples.values() for work in peer.values() for values in work.values())
-    head = [f"{repetitions} repetition{'s' * (repetitions > 1)}", *columns]
+    head = [f"n = {repetitions}", *columns]
     return "\n\n".join([f"## {title}", re.sub("\n +", "\n", text), _table(head, rows)])
 
 

@@ -40,7 +40,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	-k 'not (600 and trio or every_module)'
 
 .PHONY: test-all slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio grpclib \
-	conformance connect-conformance web-clients web-channel windows
+	conformance connect-conformance web-clients manual-layout web-channel windows
 
 ## Longer checks (SHORT=1 shortens them as in CI):
 
@@ -52,7 +52,7 @@ test-all: .venv-full/group-integrations .venv-sdks/installed .tools/datadog/inst
 	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow upgrade floods interop grpcio grpclib python-3.12 python-3.15 \
 		python-pypy mutants sim-raft sim-actors pure eager $(call pick,threads,python-3.13 python-3.14 python-3.14t web-clients)
 	$(MAKE) -j2 $(SYNC) windows web-channel grpcio-pure
-	$(MAKE) costs connect-conformance wallets demo
+	$(MAKE) costs connect-conformance wallets demo $(call pick,manual-layout)
 	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
 
 slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the slow tier, without interop and stress tests
@@ -138,6 +138,10 @@ connect-conformance: .venv-full/group-integrations ## run the Connect conformanc
 web-clients: .venv-full/installed .venv-web/ready docs ## call the web example with curl, buf and Chromium, and check its OpenAPI document and the manual's layout
 	@if ! $(MAKE) -s .tools/web/installed 2> /dev/null; then $(call without,the web clients (need npm and its registry)); exit; fi; \
 	$(call isolated,$(BIN)/pytest -q tests/web_clients $(addprefix --ignore=,$(WEB_CHANNEL)))
+
+manual-layout: .venv-full/installed docs ## only check in Chromium that no table or code block of the manual is cut off
+	@if ! $(MAKE) -s .tools/web/installed 2> /dev/null; then $(call without,the web clients (need npm and its registry)); exit; fi; \
+	$(call isolated,$(BIN)/pytest -q tests/web_clients/test_manual.py)
 
 web-channel: .venv-full/group-bench dist/wheel ## test the gRPC-Web and Connect client against connect-es and connectrpc, and in Chromium
 	@if ! $(MAKE) -s .tools/web/installed .tools/web/wheels; then $(call without,the web peers (need npm and its registry)); exit; fi; \

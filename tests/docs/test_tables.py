@@ -22,6 +22,7 @@ pytestmark = pytest.mark.once
 FOLDER = Path(__file__).parents[2] / "docs" / "reference"
 GENERATED = re.compile(r"(?<=<!-- generated -->\n).*?(?=<!-- /generated -->)", re.DOTALL)
 ROLE = re.compile(r":\w+:`~?([^`]*)`|``([^`]*)``")
+QUOTED_URL = re.compile(r"'(\w+://[^']+)'")  # becomes code, which may wrap inside a table's cell
 TEXT_FORMS = re.compile(r",? or text such as '\w+'( or '\w+')?")
 """The configuration page explains these once, above its tables."""
 FAMILIES = ("calls", "connections", "actors", "transactions", "raft", "directory")
@@ -61,7 +62,7 @@ def configuration():
             [
                 f"`{name}`",
                 key.about,
-                TEXT_FORMS.sub("", key.kind.allowed),
+                QUOTED_URL.sub(r"`\1`", TEXT_FORMS.sub("", key.kind.allowed)),
                 default(key),
             ]
             for name, key in keys

@@ -1,4 +1,4 @@
-"""The built manual in Chromium. ``make web-clients`` builds it first."""
+"""The built manual in Chromium. ``make manual-layout`` builds it first."""
 
 import json
 import os
