@@ -14,7 +14,8 @@ On a client, ``call`` is an :class:`~orbit_net.client.OutgoingCall` and ``next``
 the request headers are queued, and raises if there is no connection.
 
 A client interceptor cannot wrap the rest of the call, because the application's own code runs between the call's sends
-and receives. The interceptor's cancel scopes would stay open around that code, which is unsafe (PEP 789).
+and receives. If an interceptor did wrap the call, any cancel scope that it opened would stay open around that code,
+which is unsafe (PEP 789).
 
 An interceptor that does not reject a call awaits ``next`` exactly once. There is one exception: a client interceptor
 may await ``next`` again to repeat a unary call that has failed. See

@@ -1,7 +1,7 @@
 """Keeps the former paths of implementation modules that have moved into a subfolder. Loaded only on demand.
 
-These modules are not public, but a pickle names the module of each class that it contains. So that old pickles still
-load, importing a former path returns the module at its current path, without a warning.
+These modules are not public, but a pickle names the module of each class that it contains. To keep old pickles
+loadable, importing a former path returns the module at its current path, without a warning.
 """
 
 from __future__ import annotations

@@ -27,9 +27,9 @@ A handler runs in two nested scopes::
         with inner:      # becomes a shield once the handler has got its CancelledError
             await handler(call)
 
-Cancelling ``outer`` lets anyio choose when to raise the CancelledError, so the handler's own shields are respected. As
-soon as the exception is on its way, ``inner`` becomes a shield, and later awaits no longer see ``outer``. If the
-cleanup takes too long, ``inner`` is cancelled too, and then every await fails.
+When ``outer`` is cancelled, the handler gets a CancelledError at its first await outside its own shields. As soon as
+that exception is scheduled, ``inner`` becomes a shield, so later awaits are not cancelled. If the cleanup takes too
+long, ``inner`` is cancelled too, and then every await fails.
 
 To change the shield at the right moments, :class:`Cancellation` puts itself between the task and the handler's
 coroutine. It thus runs before and after each *step*, which is the handler's code from one await to the next.
@@ -55,10 +55,9 @@ the task next runs.
 Of the two cancel scopes around the handler, ``outer`` is cancelled with the call, and ``inner`` can shield the handler
 from ``outer``. In the state *pending*, that shield is off, with one exception.
 
-Suppose that one of the handler's own scopes, such as a timeout, is cancelled, and the call is cancelled just
-afterwards. The handler's scope must catch its own CancelledError. But anyio lets a scope do that only if no cancelled
-scope is visible further out. So ``inner`` hides ``outer`` from the moment that the handler resumes until its next
-await.
+The shield is needed if one of the handler's own scopes, such as a timeout, is cancelled just before the call is. The
+handler's scope should still catch its own CancelledError. But anyio prevents that while the scope can see that
+``outer`` is cancelled too. So in this case the shield is on from the handler's resumption until its next await.
 
 The transitions between the states are:
 
@@ -89,9 +88,9 @@ The client cancels while this handler waits for ``commit``::
 1. The handler's own shield keeps ``outer.cancel()`` from having any effect. The state is *pending*, and the commit
    finishes.
 2. The handler has now left its shield, and none of its own scopes is cancelled. Nothing holds the cancellation back any
-   more, so :class:`Cancellation` calls ``Task.cancel()``, and this await raises CancelledError. To protect the cleanup,
-   it also makes ``inner``, its own scope around the handler, a shield. The state is *delivered*.
-3. This await runs to its end, because ``inner`` shields it from ``outer``.
+   more, so :class:`Cancellation` calls ``Task.cancel()``, and ``await notify()`` raises CancelledError. To protect the
+   cleanup, :class:`Cancellation` also turns the ``inner`` scope into a shield. The state is *delivered*.
+3. ``await release()`` runs to its end, because ``inner`` shields it from ``outer``.
 
 One dependence on anyio's internals
 -----------------------------------

@@ -1,14 +1,14 @@
 """The protoc plugin ``protoc-gen-orbit_net``, which generates stubs, service bases and optionally messages.
 
 protoc runs it with ``--orbit_net_out=DIR --orbit_net_opt=messages,out=DIR``, and buf can run it too. The second flag
-passes two options to the plugin, ``messages`` and ``out``. With both, the plugin writes the same files as
+passes two options to the plugin, ``messages`` and ``out``. With both options, the plugin writes the same files as
 ``orbit-net gen``:
 
 - ``out`` repeats the output folder, because protoc does not pass that folder to a plugin. Without ``out``, the plugin
   cannot see which files exist there, so it omits each ``__init__.py`` whose only purpose is to mark a package.
 - ``messages`` makes the plugin generate the message classes too. Without ``messages``, run betterproto2's plugin with
-  the same DIR to generate them. This plugin then adds only the modules of stubs and descriptors to each package that
-  has services, and accepts only proto3 files.
+  the same DIR to generate them. In that case, ``protoc-gen-orbit_net`` accepts only proto3 files. It writes only the
+  stub and descriptor modules of each package that has services.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ To preserve the classes of earlier runs, the header of each module lists the ``.
 from.
 
 If a header lists files that the current run was not given, the compiler finds those files as it would find imports. It
-then generates the module from both sets of files. So every run writes the same text for the module, and the folder
-needs no record besides these headers.
+then generates the module from both sets of files. So the module's text does not depend on which run wrote it last, and
+the folder needs no record besides these headers.
 """
 
 from __future__ import annotations

@@ -16,16 +16,16 @@ The idea
 A channel without overrides leaves connecting to the native (orbit_net) channel. With an override, the program's
 ``__connect__`` runs in two places, so that no request is ever sent on a connection that the override has not accepted:
 
-- Before each call, in an interceptor. As in grpclib, ``__connect__`` runs in the caller's context, and any exception
-  goes to the caller. If ``__connect__`` opens a new connection, the adapter keeps that connection waiting until the
-  native channel needs one.
-- In the native channel's connector, which is that channel's only source of connections. The connector normally just
-  takes the waiting connection. It runs ``__connect__`` itself in two cases:
+- An interceptor runs it before each call. As in grpclib, ``__connect__`` runs in the caller's context, and any
+  exception goes to the caller. If ``__connect__`` opens a new connection, the adapter holds that connection in reserve.
+  The native channel takes it when it next needs a connection.
+- The native channel's connector can run it too. The connector is that channel's only source of connections, and
+  normally just takes the reserved connection. It runs ``__connect__`` itself in two cases:
 
-  - No connection is waiting.
-  - A connection is waiting, but ``__connect__`` has not accepted it for every call that is being opened. For example, a
-    call's own run of ``__connect__`` has returned an earlier connection, or has failed to connect. That call would
-    otherwise be sent on a connection that was never checked for it.
+  - No connection is in reserve.
+  - A connection is in reserve, but ``__connect__`` has not accepted it for every call that is being opened. For
+    example, a call's own run of ``__connect__`` has returned an earlier connection, or has failed to connect. That call
+    would otherwise be sent on a connection that was never checked for it.
 
 An example
 ----------
@@ -34,7 +34,7 @@ An example
 2. The connector takes connection 1, and the call is sent on it.
 3. The server sends GOAWAY without having processed the call, so the native channel retries the call. A retry does not
    pass the interceptor again.
-4. No connection is waiting, so the connector runs ``__connect__``, which makes and checks connection 2.
+4. No connection is in reserve, so the connector runs ``__connect__``, which makes and checks connection 2.
 """
 # ruff: noqa: SLF001 - the hooks are private names of grpclib's channel
 

@@ -3,9 +3,9 @@
 Programs reach into grpclib's protocol object to check the server's certificate, to see whether the connection is still
 open, and to close it. :class:`Link` provides the attributes that they use for these purposes.
 
-A :class:`Link` does not implement HTTP/2. It holds the connection's byte stream, in :attr:`Link.stream`. orbit_net's
-replacement for grpclib's ``Channel`` sends its calls through an ordinary orbit_net channel. When that ordinary channel
-needs a connection, it gets the link's byte stream, and only then starts HTTP/2 on it.
+A :class:`Link` does not implement HTTP/2: it only holds the connection's byte stream, in :attr:`Link.stream`. The
+grpclib-compatible ``Channel`` wraps a native orbit_net channel. When the native channel needs a connection, it takes
+the link's byte stream, and only then starts HTTP/2 on it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The tracing of ``opentelemetry-instrument`` and of a node's ``telemetry.traces``.
 
 There are two conventions for the spans of gRPC calls: that of gRFC A72, which :class:`Traces` follows, and
-OpenTelemetry's own. This module adjusts the spans of :class:`Traces` to OpenTelemetry's convention, because tracing
-backends need it to compute error rates and to group operations. A user who enables tracing without writing code has not
-asked for gRFC A72.
+OpenTelemetry's own. This module serves users who enable tracing without writing code, and so have not chosen gRFC A72.
+For them, it adjusts the spans of :class:`Traces` to OpenTelemetry's convention. Tracing backends need that convention
+to compute error rates and to group operations.
 """
 
 from __future__ import annotations

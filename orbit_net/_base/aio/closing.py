@@ -14,8 +14,8 @@ So a descendant waits for the close, as an unrelated task would. If that causes 
 
 - Some operations have a timeout of their own, after which they stop waiting for the work. That is true of draining a
   server or an ``OrbitNode``, and of any close that has a grace period.
-- An ``ActorServer`` or an ``ActorNode`` closes and drains without a timeout, so the descendant limits its own wait. If
-  an actor has started the descendant, the descendant stops waiting after 30 s, and logs a warning.
+- An ``ActorServer`` or an ``ActorNode`` closes and drains without a timeout, so the descendant limits its own wait. A
+  descendant of one of their actors stops waiting after 30 s, and logs a warning.
 - In all other cases, the descendant stops waiting after 10 s (``Caller.grace``), and logs the same warning.
 """
 

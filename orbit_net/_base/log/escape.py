@@ -4,8 +4,8 @@ A peer's text may be as long as a message. Escaping all of it would multiply its
 cut first.
 
 Code that writes an error or a log line normally need not cut anything, because text is cut and escaped where it leaves
-the library: in the log filter, in a call's trailers, in a span's description and in ``str()`` of an ``OrbitError``. (An
-``RpcError`` only escapes its status message.)
+the library: in the log filter, in a call's trailers, in a span's description and in ``str()`` of an ``OrbitError``. The
+status message of an ``RpcError`` is escaped, but not cut.
 
 There is one exception: code that formats a peer's value with ``repr``. Even ``{value!r:.80}`` escapes the whole value
 first, and cuts it only afterwards. Use :func:`quoted` or ``validation.shown`` instead.

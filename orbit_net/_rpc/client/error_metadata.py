@@ -1,8 +1,8 @@
 """The metadata of a Connect error.
 
 Connect's servers send an error's metadata as plain headers, which look the same as the headers that a gateway adds.
-This module presents the metadata as a mapping. A lookup in that mapping finds the response's headers, but iteration
-over the mapping omits them:
+This module presents the metadata as a mapping of the response's headers and trailers. It cannot distinguish the error's
+headers from a gateway's, so a lookup finds any header, but iteration lists none:
 
 - A lookup by name searches the headers as well as the trailers, since a program that knows the name wants that value.
 - Iteration covers only the trailers, so that a program that forwards or logs all metadata does not get a gateway's

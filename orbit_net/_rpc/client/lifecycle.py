@@ -23,14 +23,15 @@ things, and does not say which::
                                                      async for reply in call:
                                                          break
 
-The first program needs the server to finish, and must learn of an error: cancelling could lose its upload. The second
-is done with the call: waiting could take for ever, since the replies may never end.
+The first program needs the server to finish, and needs to know whether the call fails. Cancelling the call could lose
+its upload. The second program is done with the call. Waiting for its status could take for ever, because the replies
+may never end.
 
 :meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting.
 
 The table below has the rules, and the first row that matches applies. The first six rows are for a program that has
-ended its request, as ``end=True`` does. In those rows, "read" counts only the replies that the program has read since
-then.
+ended its request, as ``end=True`` does. Where those rows mention reading, they count only the replies that the program
+has read after ending its request.
 
 ======================================== ================== ======================================================
 When the block is left                   Rule               The exit

@@ -12,8 +12,8 @@ JSON has two fallbacks:
   compiled writer then converts this valid copy.
 - If a class cannot be compiled at all, the class's own ``to_json`` converts the message.
 
-The second fallback also serializes the message and parses it back first. Without that step, ``to_json`` could write a
-different or invalid value. For example, ``None`` in an int64 field would become ``"None"``.
+Before ``to_json`` is called, the message makes the same round trip to bytes and back. Without the round trip,
+``to_json`` could write a different or invalid value. For example, ``None`` in an int64 field would become ``"None"``.
 """
 
 from __future__ import annotations

@@ -4,10 +4,12 @@ Other libraries' parsers do not count their work, so this module reports on thei
 
 - For the pure-Python parser of a known protobuf library, it reports an estimate, based on the message's size. If the
   estimate is high, the meter may have the parser run in another thread.
-- Any other parser must not be moved to another thread. To keep it in the event loop's thread, this module reports that
-  the program's own code is about to run. The parser may really run such code, as with a betterproto class that
-  overrides ``parse`` or ``__post_init__``. Or it may be a parser in C, which holds the GIL and so would gain nothing
-  from another thread.
+- Any other parser must stay in the event loop's thread. It may run the program's own code, as with a betterproto class
+  that overrides ``parse`` or ``__post_init__``. Or it may be written in C and hold the GIL, so that another thread
+  would not help.
+
+  In both cases, this module reports that the program's own code is about to run, because the meter keeps such code in
+  the loop's thread.
 
 Nothing is reported for orbit_net's own parser, which counts its work itself.
 """

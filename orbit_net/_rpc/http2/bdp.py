@@ -6,8 +6,9 @@ shows that too much is in flight.
 
 For example, suppose that the estimate is 600 kB, and the shortest round trip so far is 100 ms.
 
-1. A PING takes 100 ms, so there was no queue, and the link may carry more. To find out, the estimate is set to about
-   twice the measured rate times the round trip. That repeats for as long as the measured rate keeps rising.
+1. A PING takes 100 ms, so there was no queue, and the link may carry more. Suppose that 600 kB arrived during that
+   PING. To test for more capacity, the estimate becomes a little over twice that amount: 1.3 MB. The doubling repeats
+   for as long as the data arrives faster than in earlier PINGs.
 2. A later PING takes 200 ms, and 2.5 MB arrive meanwhile. Half of that time was spent in a queue, so the link is full
    at this rate of 12.5 MB/s. The estimate becomes the rate times the shortest round trip, plus a little slack: 1.4 MB.
 """

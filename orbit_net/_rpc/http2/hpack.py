@@ -4,7 +4,7 @@ There are two caches. For sending, the constant part of a header list is a :clas
 cached. For receiving, the result of decoding a header block is cached.
 
 Each direction has its own dynamic table, and a cached result is valid only while that table is unchanged. Our encoder
-therefore avoids changing the table for sending. It sends variable fields (metadata, timeouts) as literals without
+therefore avoids changing its own dynamic table. It sends variable fields (metadata, timeouts) as literals without
 indexing, and adds a template's fields to the table only if that evicts no entry (§2.3.2).
 
 The encoder, the tables and the Huffman code are those of the ``hpack`` package. That package's decoder is not used,

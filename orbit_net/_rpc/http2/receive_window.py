@@ -1,9 +1,11 @@
 """One HTTP/2 flow-control receive window, of a stream or a connection (RFC 9113 §5.2, §6.9).
 
 *Credit* is the number of bytes that the peer may send. It is returned to the peer only when the application consumes a
-message, so a slow reader stops its sender. That alone could deadlock, for example when a task waits for a message that
-is larger than the window. So a window can also *lend* credit beyond its size, which the next consumed bytes repay.
-:mod:`.flow_control` decides when to lend.
+message, so a slow reader stops its sender.
+
+That rule alone could cause a deadlock, for example when a task waits for a message that is larger than the window. So a
+window can also *lend* credit beyond its size. To recover the loan, the window returns no credit for the next bytes that
+are consumed. :mod:`.flow_control` decides when to lend.
 """
 
 from __future__ import annotations

@@ -5,8 +5,9 @@ Requests of one method mostly differ in a few values, such as a request ID or th
     ┌ pseudo-headers ┬ grpc-timeout: 9873m ┬ te, content-type, metadata ┬ x-request-id: … ┐
     └ the same bytes ┴─────── read ────────┴────── the same bytes ──────┴───── read ──────┘
 
-To find the next field that differs, the decoder bisects for the longest run of fields whose bytes are equal in both
-blocks. It takes those equal fields from the earlier result.
+To find the next field that differs, the decoder does a binary search. The search starts at the current field, and finds
+how many consecutive fields have the same bytes in both blocks. The decoder copies those fields from the earlier block's
+decoded result.
 
 That is safe because each comparison starts at the beginning of a field: from there, equal bytes mean equal fields, as
 long as the dynamic table is unchanged. The next block usually differs in the same fields, so their positions are kept

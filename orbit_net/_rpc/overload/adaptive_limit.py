@@ -14,8 +14,8 @@ Infer the queue from latency, and then test the inference. The steps below ignor
 mean, such as a cache hit, because it has bypassed the queue. The *baseline* is the latency of the fastest remaining
 call. Any latency above the baseline counts as time in the queue.
 
-1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. So a limit on
-   concurrency starts only when four signs come together:
+1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. The server
+   starts to limit concurrency only when it sees all four of these signs of a growing queue:
 
    - No call is fast any more.
    - Some calls are slow.
@@ -29,9 +29,9 @@ call. Any latency above the baseline counts as time in the queue.
 3. **Limit.** The first limit aims to halve the latency. The server looks up the last time that calls took about half as
    long as now, and uses the concurrency of that time as the limit. From there the limit is adjusted like any
    :class:`RunningLimit`.
-4. **Verify.** Behind a queue, latency is proportional to concurrency (Little's law). While calls remain slow, the limit
-   keeps falling. At a quarter of the peak concurrency, latency should be a quarter of its peak too, but half is
-   accepted, since a backlog may still be draining.
+4. **Verify that the limit helps.** Behind a queue, latency is proportional to concurrency (Little's law). While calls
+   remain slow, the limit keeps falling. Once it is down to a quarter of the peak concurrency, latency should be a
+   quarter of its peak too. A backlog may still be draining, so the check passes if latency has at least halved.
 
    If latency has not even halved by then, the backend itself has become slow. The limit ends, and the current latency
    is the new baseline.
@@ -40,8 +40,10 @@ call. Any latency above the baseline counts as time in the queue.
    helped before.
 
 Step 5 lets the server recover after the backend has hung. During the hang, step 4 ends the limit, and a long queue
-builds up at the backend. When the backend recovers, that queue still makes every call late. The server therefore sees
-no change, and step 1 alone would never start a new limit.
+builds up at the backend. When the backend recovers, that queue still makes every call late.
+
+Calls are thus late both before and after the recovery. Step 1 reacts only to a rise in latency, so without step 5 no
+new limit would ever start.
 
 An example
 ----------

@@ -11,9 +11,11 @@ too.
 The idea
 --------
 
-Neither a long wait nor a timeout proves overload, so require both in the same call. That call has missed its deadline
-after spending nearly all of its time in a queue. Only a series of such calls is evidence of overload. There are two
-sorts of queue, and each has its own rule for shedding calls:
+Neither a long wait nor a timeout proves overload. So the server looks for calls that show both: they miss their
+deadlines after spending nearly all of their time in a queue. One such call is not enough, but a series of them is
+evidence of overload.
+
+There are two sorts of queue, and each has its own rule for shedding calls:
 
 - :class:`WaitLimit` is for a queue that we own, in which a call waits before it starts. It sheds the calls that have
   waited too long.

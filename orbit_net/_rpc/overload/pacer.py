@@ -7,8 +7,13 @@ While the event loop is busy, the pacer runs a callback once in each *pass* (ite
 to the *allowance*, a budget of loop time. Each call that starts spends some of that budget. If any allowance is
 available, the callback then wakes the next batch of waiting tasks.
 
-The callback stops running once no work waits, handlers have used little of the last pass, and the allowance is back at
-10 ms or more. So the pacer keeps no task, timer or callback on an idle loop.
+The callback stops running when three conditions all hold:
+
+- No work is waiting.
+- Handlers ran for at most 5 ms in the last pass.
+- The allowance has refilled to at least 10 ms.
+
+So the pacer keeps no task, timer or callback on an idle loop.
 
 The callback also stops if all waiting calls are held back by :mod:`.spacing`, which lets them start only at a later
 time. A task then sleeps until the first of those calls may start, and restarts the callback. The task sleeps for at

@@ -11,7 +11,7 @@ The start queue limits how much time calls spend up to their first await. That i
 
 The handler's start is cheap, and the loop is idle during the await. So a batch of 100 calls would start together,
 resume together, and hold the loop for 2 s. Health checks would fail, and timeouts inside the handlers would fire. Under
-overload, each such pass would collect a larger batch for the next.
+overload, more calls would arrive during those 2 s, so each batch would be larger than the one before.
 
 The idea
 --------
@@ -41,15 +41,17 @@ If the prediction is right, the wait costs little: the call would have waited fo
 If the prediction is wrong, five safeguards limit the harm:
 
 - Only calls of the same method wait, and spacing rejects none of them.
-- The predicted cost covers only the first step in which a call computes after an await. So a method that computes for
-  long, but yields regularly, books only the time up to its first yield.
+- The predicted cost covers only a call's first stretch of computation after an await. So a method that computes for a
+  long time, but yields regularly, books only the time until that stretch ends with a yield.
 - The prediction leaves out the most expensive of the recent calls, so one unusually slow call does not space the
   others.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
 - Spacing soon stops delaying calls that only wait, such as long polls, or calls to a backend that has stopped
-  responding. If no call has resumed and computed 0.25 s after spacing started, all waiting calls may start. Each
-  computation postpones that moment by twice its own duration. So spacing continues only while the method's calls keep
-  the loop at least about half busy.
+  responding.
+
+  For that purpose, spacing has an end time, at which all waiting calls may start. The end time is initially 0.25 s
+  ahead, and is never further ahead than that. When a call resumes and computes, the end time is postponed by twice the
+  computation's duration. So spacing continues only while the method's calls keep the loop at least about half busy.
 """
 
 from __future__ import annotations

@@ -17,9 +17,9 @@ waits. When there is allowance again, the queue releases a batch of tickets: a *
 Only passes renew the allowance, never a timer. An idle loop runs its passes quickly, so a call does not wait for the
 allowance while the loop has nothing to do. And calls still start if the clock is frozen, as in some tests.
 
-The allowance covers a call up to its first await. A method that computes after an await is handled by :mod:`.spacing`,
-which makes its calls start at intervals. During each interval the method counts as *booked*: rounds skip its tickets,
-so none of its new calls starts.
+Only the time up to a call's first await is charged to the allowance. If a method computes after an await,
+:mod:`.spacing` inserts a pause between the starts of its calls. During that pause the method counts as *booked*: rounds
+skip its tickets, so none of its new calls starts.
 
 An example
 ----------
@@ -37,8 +37,8 @@ The cost
 --------
 
 The queue lets other tasks run between waiting calls, and does not always start the oldest call first. So some calls
-finish later than they would without the queue. To bound that delay, the queue guarantees waiting work two shares of
-time:
+finish later than they would without the queue. To bound that delay, the queue guarantees waiting work a minimum share
+of the loop's time, in two ways:
 
 - Queued work gets two thirds of the loop's time when other tasks are busy too.
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.

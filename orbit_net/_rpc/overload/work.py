@@ -14,14 +14,14 @@ The idea
 
 - The duration of the first step is subtracted from the *allowance* of :mod:`.start_queue`. That allowance is the budget
   of loop time for the first steps of all calls.
-- The first step that computes after an await gives :mod:`.spacing` the cost of the method.
-- A step that computes after an await may have had to wait for the busy loop before it could run. The sum of these waits
-  is the call's ``lag``. If calls miss their deadlines because of their lag, the server starts to limit how many of them
-  run concurrently (:class:`RunningLimit`).
+- After an await, the first step that runs for more than 0.5 ms gives :mod:`.spacing` the cost of the method.
+- After an await, a step may have to wait for the busy loop. The call's ``lag`` is the sum of these waits, counted only
+  for steps that run for more than 0.5 ms. If lag makes calls miss their deadlines, the server starts to limit how many
+  calls run concurrently (:class:`RunningLimit`).
 
-The start queue normally delays only the first step. Later steps run when the event loop schedules them. Delaying those
-would change which of a handler's own timeouts fire, and would make the handler hold its locks for longer.
-``docs/internals/overload.md`` lists the exceptions.
+The start queue normally delays only the first step (``docs/internals/overload.md`` lists the exceptions). Later steps
+run when the event loop schedules them. Delaying later steps would change which of a handler's own timeouts fire, and
+would make the handler hold its locks for longer.
 
 An example
 ----------
@@ -31,9 +31,9 @@ A handler parses its request for 1 ms, awaits a database, and then builds a repo
 1. The first step takes 1 ms from the allowance.
 2. The second step takes nothing from the allowance. It is longer than 0.5 ms, so it counts as computing, and its 20 ms
    become a sample of the method's cost.
-3. The loop does not report when the database's response made the task ready, so :class:`Work` uses an upper bound on
-   the wait. Suppose that the loop was busy for 60 ms before the second step. All 60 ms then count as the call's
-   ``lag``, which :meth:`Work.finish` reports as time in a queue.
+3. After the database's response arrived, the second step may have had to wait for the loop. The loop does not report
+   how long that wait was, so :class:`Work` uses an upper bound. Suppose that the loop was busy for 60 ms before the
+   second step. All 60 ms then count as the call's ``lag``, which :meth:`Work.finish` reports as time in a queue.
 """
 
 from __future__ import annotations

@@ -2,9 +2,9 @@
 
 Those methods are health checks, reflection and the handshake between nodes.
 
-This module also keeps a flood of calls to these methods from holding the event loop, since the methods bypass the usual
-overload control. While the loop is busy, such a call waits its turn if its connection has more than four open calls. A
-health prober has only one call open at a time, and so does not wait.
+These methods bypass the usual overload control, so this module also keeps a flood of calls to them from monopolising
+the event loop. While the loop is busy, such a call is queued with other received input if its connection has more than
+four open calls. A health prober has only one call open at a time, and so does not wait.
 """
 
 from __future__ import annotations

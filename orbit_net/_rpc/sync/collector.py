@@ -1,9 +1,11 @@
 """Keeps most garbage collections out of the loop's thread.
 
 CPython runs a garbage collection in whichever thread allocates the object that crosses a threshold. That is usually the
-event loop's thread, which allocates most objects. But a finalizer that runs in that thread delays all calls, and
-deadlocks if it needs a lock that a blocked caller holds. So when a collection is nearly due, a caller of the blocking
-API triggers it in its own thread.
+event loop's thread, which allocates most objects.
+
+A collection runs finalizers, and in the loop's thread a finalizer delays all calls. It can also deadlock: it may need a
+lock whose owner is a thread that is waiting in the blocking API. So when a collection is nearly due, a caller of the
+blocking API triggers the collection in its own thread.
 """
 
 from __future__ import annotations

@@ -2,10 +2,11 @@
 
 When a deadline expires, the task calls ``expire()`` on the object that the deadline was set for.
 
-Cancel scopes are not used for deadlines. A scope for each operation would cost more than a small call. A single scope
-for the whole call would have to stay open while the program's own code runs. But a task must exit its scopes in the
-reverse order of entering them. The program could break that order, for example by starting a call inside a timeout of
-its own and ending it outside.
+Cancel scopes are not used for deadlines. A scope for each operation would cost more than a small call.
+
+A single scope for the whole call would not work either, because a task must exit its scopes in the reverse order of
+entering them. The call's scope would stay open while the program's own code runs. That code could break the order, for
+example by starting a call inside a timeout of its own and ending it outside.
 """
 
 from __future__ import annotations

@@ -1,14 +1,17 @@
 """Writes an HTTP/2 connection's queued frames to its socket, so that no gRPC call has to wait on the socket.
 
-Normally a writer task writes the frames that were queued since its last write, as one batch. In two cases, the code
-that queues a frame writes *inline* instead, with one non-blocking system call. The task then sends whatever the socket
-has not accepted.
+Normally a writer task writes the frames that were queued since its last write, as one batch. Sometimes the code that
+queues a frame writes *inline* instead, with one non-blocking system call. If the socket accepts only part of the data,
+the writer task sends the rest.
 
-- The connection has at most two open streams, and has read something since its last write. Writing inline saves waking
-  the task.
-- The connection is busy, and the task has been woken but has not run yet. The queued output is then written inline as
-  soon as enough streams have output: half of the open streams, or 32 if that is fewer. So the peer can start on that
-  output before the rest of the batch is ready.
+Frames are written inline in two cases:
+
+- The connection has at most two open streams, and has read something since its last write. With so few streams there is
+  little to batch, and writing inline saves waking the writer task. Only one such write is allowed per read, so that the
+  task still batches a burst of messages.
+- The connection is busy, and the writer task has been woken but has not run yet. The frames are then written inline
+  once half of the open streams, or 32 streams if that is fewer, have frames queued. So the peer can start on those
+  frames before the rest of the batch is ready.
 """
 
 from __future__ import annotations

@@ -1,14 +1,16 @@
 """The table of ``orbit-net`` commands, which lets the help list them without importing them.
 
-Most commands need typer, an optional dependency that ``orbit-net[cli]`` installs. A command whose entry in the table
-sets ``is_plain`` does not. The command's module has one of three forms:
+Most commands need typer, an optional dependency that ``orbit-net[cli]`` installs. Commands that are marked ``is_plain``
+in the table do not need typer. Each command's module has one of three forms:
 
-- A single typer command defines ``run``, a function with typer's annotated parameters. Its docstring is the help, and
-  it returns the exit status, or None for 0. A parameter that is a dataclass, such as :class:`ConnectionOptions`,
-  becomes one option per field.
-- A typer command with subcommands defines ``app``, a :class:`typer.Typer` with one such function per subcommand.
-- A command with ``is_plain`` defines ``add_to``, which adds its :mod:`argparse` parser, and ``run``, which gets the
-  parsed options. argparse needs no extra, and loads ten times faster than typer.
+- A module with a single typer command defines ``run``, a function with typer's annotated parameters. The function's
+  docstring is the command's help. The function returns the exit status, or None for 0. A parameter that is a dataclass,
+  such as :class:`ConnectionOptions`, becomes one option per field.
+- A module whose typer command has subcommands defines ``app``, a :class:`typer.Typer` with one such function per
+  subcommand.
+- A module with an ``is_plain`` command defines two functions: ``add_to`` adds the command's :mod:`argparse` parser, and
+  ``run`` gets the parsed options. Such a command needs no optional dependency, and argparse loads ten times faster than
+  typer.
 """
 
 import re

@@ -1,8 +1,8 @@
 """Allocates collision-free names and imports within a Python module that is generated from ``.proto`` files.
 
 A message may be called ``Status`` and an RPC may be called ``float``, although the generated code needs those names
-too. To resolve such a conflict, names are assigned in the order below. The first group is defined in the module, and
-the other two are imported. If an import's name is already taken, it gets an alias.
+too. To resolve such a conflict, names are assigned in three groups, in the order below. The module defines the names of
+the first group, and imports those of the other two. If an import's name is already taken, it gets an alias.
 
 1. The module's own classes and their methods. Method names are included because they shadow other names within their
    class. For example, a method named ``float`` would hide the type ``float`` in that class's annotations.

@@ -5,11 +5,12 @@
     first attempt ──delay──▶ second ──delay──▶ third …      a non-fatal failure starts the next one immediately
           └───────────────────┴──────────────────┴──▶ the first response or fatal failure wins; the rest are cancelled
 
-Attempts have no tasks of their own. The channel's timer task starts each attempt that has to wait for a delay.
+Attempts have no tasks of their own. When the hedging delay has passed, the channel's timer task starts the next
+attempt.
 
-When input arrives for an attempt, the connection's reader task does not act on it, because acting may reset or send on
-other streams. The reader only wakes another task: the application's task that is waiting on the call or, if there is
-none, the timer task. The woken task checks all attempts, and decides how the call continues.
+When input arrives for an attempt, the connection's reader task does not act on it. Acting on it could mean resetting
+other streams, or sending on them. The reader only wakes another task: the application's task that is waiting on the
+call or, if there is none, the timer task. The woken task checks all attempts, and decides how the call continues.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Lets ``dataclasses.replace`` switch a oneof to another member.
 
-Suppose that ``card`` and ``cash`` are members of one oneof, and ``card`` is set. ``replace(payment, cash=...)`` makes
-one constructor call, with the keyword arguments in the order ``cash=new, card=old``. The constructor keeps the last
-member of a oneof that it is given, so the new ``cash`` would be lost.
+Suppose that ``card`` and ``cash`` are members of one oneof, and ``card`` is set. ``replace(payment, cash=...)`` passes
+all fields to the constructor, the changed ones first and then the unchanged ones: ``cash=new, card=old``. The
+constructor keeps the last member of a oneof that it is given, so the new ``cash`` would be lost.
 
 ``replace`` calls no hook that the class could use to correct this. A special mapping in ``__dataclass_fields__`` could
 intercept ``replace``, but libraries such as msgspec need a plain ``dict`` there. So the constructor inspects the stack

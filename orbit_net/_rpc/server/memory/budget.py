@@ -17,14 +17,14 @@ runs a *survey*, which visits all open calls and adds up the memory of their req
 The server is in one of three states:
 
 - *Free*: neither of the conditions below holds, and the budget has no effect.
-- *Crowded*: the requests hold more than the budget. With the default budget, there is a second condition: the process
-  uses at least half of its memory limit. In this state, large messages wait, and a call whose large message has stopped
-  arriving is ended.
+- *Crowded*: the requests hold more than the budget. With the default budget, the process must also be using at least
+  half of its memory limit. In this state, large messages wait, and a call whose large message has stopped arriving is
+  ended.
 - *Danger*: the process uses nine tenths of its memory limit, and a worst-case estimate of the requests' memory exceeds
   the budget. The server then ends calls, starting with those of the connection that holds the most.
 
-Configuring a small budget does not make the server enter *danger* sooner. For that state, the worst-case estimate must
-exceed both the configured budget and the default one.
+A configured budget below the default does not make the server enter *danger* sooner than the default would. The server
+enters *danger* only if the worst-case estimate exceeds both the configured budget and the default one.
 
 An example
 ----------
@@ -52,14 +52,15 @@ each group, it starts with the connection whose requests hold the least memory. 
 1. The message fits the budget, because memory was freed.
 2. The other requests of the message's connection hold at most 1/32 of the budget, and the *reserve* is not used up. The
    reserve is an extra half of the budget, kept for this rule so that one greedy client does not delay the others.
-3. No other admitted message is in progress. A message is *in progress* from its admission until its handler gets it, so
-   this rule admits one message at a time. There is one exception: a message that is still arriving one second after its
-   admission stops counting as in progress.
+3. The message would be the only one *in progress*, that is, admitted but not yet given to its handler. So this rule
+   admits one message at a time. To keep a slow sender from blocking the others, a message no longer counts if it is
+   still arriving one second after its admission.
 
 Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
 
-If handlers hold the memory instead, there is normally no deadlock, because handlers free their requests without further
-input. So rule 3 is suspended while the handlers of other calls hold more than half of the budget.
+Rule 3 is normally not needed when handlers, rather than half-received messages, fill the budget. Handlers free their
+requests without further input, so there is no deadlock to prevent. So rule 3 is suspended while the handlers of other
+calls hold more than half of the budget.
 
 Even then, rule 3 still admits a message in two cases:
 
@@ -83,8 +84,8 @@ So when the process is nearly out of memory (*danger*), the server must end some
 that each call holds, and makes a list of the calls to end. It then ends the listed calls in batches, for as long as the
 danger lasts.
 
-The server uses one list for up to a second. A new survey for each batch would keep the event loop busy, and a client
-could replace the ended calls meanwhile.
+The server reuses the same list for up to a second. If it ran a new survey for each batch, the surveys would keep the
+event loop busy. They would also give a client time to replace the ended calls with new ones.
 
 The cost
 --------
@@ -93,12 +94,12 @@ A survey visits every call, to add up the memory of the requests. So a server th
 only when a cheaper check shows a need. The cheaper check leads to a survey in two cases:
 
 - The operating system reports that the process uses much of its memory limit.
-- The program has configured a budget, and the requests might have outgrown it. To estimate that, the check adds the
-  bytes handled since the last survey to that survey's total.
+- The program has configured a budget, and the requests might have outgrown it. The check estimates their memory as the
+  last survey's total plus the bytes that were received or decoded after that survey.
 
-To trigger that check, readers and decoders report how many bytes they have handled. The check runs after every 64 KiB
-to 16 MiB of reported bytes: the less memory is left, the more often. Apart from these reports, the budget does no
-bookkeeping for a small message.
+To trigger that check, readers and decoders report how many bytes they have received or decoded. The check runs after
+every 64 KiB to 16 MiB of reported bytes: the less memory is left, the more often. Apart from these reports, the budget
+does no bookkeeping for a small message.
 """
 
 from __future__ import annotations

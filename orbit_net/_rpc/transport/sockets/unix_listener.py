@@ -1,4 +1,7 @@
-"""Listening on a Unix socket path: replaces a stale socket file, never a live one, and removes its own on close."""
+"""Listens on a Unix socket path.
+
+The listener replaces a stale socket file, but never a live one. It removes its own socket file when it closes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads from a running cluster what ``state check`` needs: its schemas, and the state of some actors of each type."""
+"""Reads the input of ``state check`` from a running cluster: the schemas, and the state of some actors of each type."""
 
 import json
 from collections.abc import Mapping
