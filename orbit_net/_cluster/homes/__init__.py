@@ -1,7 +1,7 @@
 """Tracks which node stores each actor's two-phase commit state, and moves, backs up and restores that state.
 
-The actors that take part in transactions are divided into *shards* by hashing. There is one shard for each of the
-cluster's original nodes, and the set of shards never changes.
+The actors that take part in transactions are divided into *shards* by hashing. There is one shard for each node that
+the cluster had when the shards were created. The set of shards never changes afterwards.
 
 A node stores the state of its shards in its *vote log*. That is the log in which the node's actors, as participants in
 two-phase commit, record their votes.

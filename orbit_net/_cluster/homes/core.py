@@ -2,9 +2,9 @@
 
 Each node stores a *record*: the map from each shard to its home.
 
-*Creating the first record.* A node that has no record yet adopts the record of another node, if it finds one. Until
-then, it proposes a record of its own. The proposal has one shard for each node that is listed under ``[peers]`` in the
-proposing node's configuration.
+*Creating the first record.* A node that has no record yet looks for one on the other nodes, and adopts it. As long as
+the node has found none, it proposes a record of its own. The proposal has one shard for each node that is listed under
+``[peers]`` in the proposing node's configuration.
 
 The proposal becomes the record once all peers have made the same proposal. A majority is not enough: the one node that
 is down may already have a record, and the majority would then create a second, conflicting record.

@@ -1,4 +1,4 @@
-"""Futures for Raft callers that wait for a proposal to be applied, a read to be confirmed, or a condition."""
+"""Futures for Raft callers that wait until a proposal is applied, a read is confirmed, or a condition holds."""
 
 from __future__ import annotations
 

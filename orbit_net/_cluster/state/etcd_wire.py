@@ -4,9 +4,9 @@ With the general protobuf codec, each save in a batch needs six message objects 
 response. This module avoids most of that work. With 64 actors on etcd, it cuts the node's CPU time for a durable call
 by 17 %.
 
-A request is written directly as bytes. They are the same bytes that the general codec writes, provided that no key is
-empty (``tests/cluster/state/test_etcd_wire.py`` compares the two). In a response, most operations have identical
-results, and each distinct result is decoded only once.
+A request is encoded directly, into the same bytes that the general codec writes, provided that no key is empty
+(``tests/cluster/state/test_etcd_wire.py`` compares the two). Most operations in a response have the same result as one
+another, so each distinct result is decoded only once.
 """
 
 from __future__ import annotations

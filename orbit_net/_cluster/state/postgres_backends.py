@@ -6,7 +6,7 @@ timeout ends that wait, and the backend does not watch its socket meanwhile.
 
 To terminate a backend, the client must find it, but behind a connection pooler it does not know the backend's process
 ID. So the client marks its backends: each transaction holds a shared advisory lock whose key identifies the client's
-connection.
+connection. The client can then find a backend by looking up that key in ``pg_locks``.
 
 After closing a connection, the client looks for the backend that still holds that connection's lock. If there is no
 pooler, the lock is also held between transactions, so that idle backends can be found too.

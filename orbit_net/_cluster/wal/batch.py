@@ -9,9 +9,10 @@ previous batch's checksum. So a batch is valid only at its original position in 
 A crash can tear an unsynced write in two ways. The write may be truncated. Or some of its sectors may be all zeros,
 since a file's new size can reach the disk before its content. Any other damage counts as corruption.
 
-Records can contain long runs of zeros too, which must not be mistaken for an unwritten sector. So the content is XORed
-with a *mask*: a byte value of which the content has no long run. The masked content then has no long run of zeros. As a
-result, no sector of the batch is all zeros, or one bit flip away from all zeros.
+Records can contain long runs of zeros too, which must not be mistaken for an unwritten sector. So each byte of the
+content is XORed with a *mask*, a byte value chosen so that the content has no long run of it. Only bytes of that value
+become zero, so the masked content has no long run of zeros. As a result, no sector of the batch is all zeros, or one
+bit flip away from all zeros.
 
 There is one exception. Crafted content can have a long run of each of the 256 byte values, and is then stored unmasked.
 Such a batch is still read correctly. But if it is the last one in its file and is later corrupted, the damage may be

@@ -1,4 +1,6 @@
-"""Decides whether and when a turn of one actor may start. Ordinary and re-entrant turns pass the same three checks.
+"""Decides whether and when a turn of one actor may start.
+
+Every turn, ordinary or re-entrant, must pass these three checks:
 
 1. The turn is rejected if its method is in *quarantine* (:meth:`Admission.is_backed_off`). A method of an actor is
    quarantined for a while after it has blocked the event loop for so long that the node lost its lease.

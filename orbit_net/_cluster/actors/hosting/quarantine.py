@@ -1,4 +1,4 @@
-"""Suspends a method for a while after it has blocked the event loop so long that its node lost its lease. No I/O."""
+"""Temporarily suspends a method that has blocked the event loop for so long that the node lost its lease. No I/O."""
 
 from __future__ import annotations
 

@@ -17,8 +17,8 @@ B cannot restore the order: when 3 arrives, B does not know that 1 and 2 exist.
 
 Besides a move, two other things reorder invocations:
 
-- Retries. If a draining A rejects 4 and 5, each would be sent again after its own random backoff, and 6 would not wait
-  for either.
+- Retries. Suppose that node A is draining, and rejects invocations 4 and 5. Each would be sent again after its own
+  random backoff, and invocation 6 could overtake both.
 - A separate task for each waiting invocation, because trio runs ready tasks in any order.
 
 The rule
@@ -40,9 +40,9 @@ that actor, in order. Each invocation has a :class:`Place` in that line::
 1. While earlier invocations are sent and unanswered, a new invocation takes their route, even if the directory names
    another host by now. The old host forwards the new invocation behind the earlier ones. The caller does not hold it
    back, so a move adds a hop but no waiting.
-2. An invocation that cannot be sent waits at its place, and so do all later ones. The task of the oldest waiting
+2. An invocation that cannot be sent waits in the line, and so do all later ones. The task of the oldest waiting
    invocation looks up the route. That task then sends the waiting invocations in order, without an await between them.
-   It stops at the first invocation that is still backing off before a retry.
+   The task stops at the first invocation that is still backing off before a retry.
 3. A rejected invocation waits again, at its original position in the line (the caller's queue for this actor). The
    caller waits for the responses on the old route before it takes a new route.
 
@@ -55,10 +55,10 @@ forwarded. Two rules apply within a trail:
 5. Once an invocation is rejected, the forwarding node also rejects the invocations that arrive behind it. Otherwise
    they would run before the retry of the rejected invocation.
 
-To keep paths apart, the forwarding node uses the invocation's field ``attempts``, which counts hops as well as retries.
-The caller gives the same count to all invocations that it sends on one route, and each node that forwards them adds
-one. So invocations that have travelled together arrive with the same count, and one that has made an extra hop has a
-higher count.
+To find out which invocations came along the same path, the forwarding node uses the invocation's field ``attempts``,
+which counts hops as well as retries. The caller gives the same count to all invocations that it sends on one route, and
+each node that forwards them adds one. So invocations that have travelled together arrive with the same count, and one
+that has made an extra hop has a higher count.
 
 Invocations of an actor share a trail if they agree in all of the following:
 
@@ -70,16 +70,16 @@ Different callers that send through the same node may therefore share a trail, w
 
 Separating trails by the count has two purposes:
 
-- Stale directory caches may send an invocation round a loop of nodes. A trail sends all its invocations to the same
-  next node (rule 4). So an invocation that rejoined its own trail in the second lap would stay in the loop. But its
-  count is higher in each lap, so it is routed afresh, and leaves the loop once the caches are corrected.
-- After a rejection, a trail also rejects the invocations that follow (rule 5), and that must not include the retries.
-  So the caller sends the retries with a higher count, and they start a new trail.
+- The count lets an invocation escape a routing loop, which stale directory caches can cause. A trail keeps its next
+  node even after the caches are corrected (rule 4). Without the count, the invocation would rejoin its own trail in
+  each lap, and stay in the loop. With the count, each lap starts a new trail, whose next node is looked up afresh.
+- The count lets retries get through. Once one invocation is rejected, its trail rejects the later ones too (rule 5),
+  and would also reject their retries. So the caller sends the retries with a higher count, which starts a new trail.
 
 With rules 1 to 5, each hop keeps the order of the hop before it, for any number of moves.
 
-The order is thus tracked in a :class:`Line` at the caller, and in a :class:`Trail` at each forwarding node. Both
-objects exist only while they have invocations, and briefly after a rejection. They are separate for each actor, so a
+The caller tracks the order in a :class:`Line`, and each forwarding node tracks it in a :class:`Trail`. Both objects
+exist only while they have invocations, and for a short time after a rejection. They are separate for each actor, so a
 slow lookup or peer delays no other actor.
 
 An example
@@ -111,9 +111,9 @@ unanswered ones (rule 1), so a caller that always has an invocation in flight wo
 So once a response has shown the move, the caller's :class:`Line` keeps the old route for only 2 s more (``_DETOUR``).
 The line then *pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
 
-The pause also lets the forwarding nodes leave the old route, because they keep to it only while invocations on it are
-unanswered (rule 4). The pause costs only about one round trip, because the held invocations would have been queued
-behind the sent ones anyway.
+At the end of the pause, none of the caller's invocations is unanswered, so the forwarding nodes can leave the old route
+too (rule 4). The pause costs only about one round trip, because the held invocations would have been queued behind the
+sent ones anyway.
 
 A slow invocation, such as a long poll, must not prolong the pause. So if no response arrives for 0.1 s
 (``_PROGRESS``), the line sends the held invocations along the old route after all, and pauses again later.
@@ -140,9 +140,10 @@ The evidence depends on the caller:
   no result arrives from that gateway in the next 0.2 s, the invocations sent to it become overdue. The client applies
   this rule only while some other gateway responds.
 
-A killed host refuses connections, and remains the actor's host until its lease ends. Meanwhile each invocation is
-retried with a growing backoff. The oldest invocation has failed most often, so its backoff grows longest, and would
-hold up all later invocations of the actor.
+A different problem arises when a host is killed: it refuses connections, but remains the actor's host until its lease
+ends. Meanwhile each invocation is retried with a growing backoff. The oldest invocation has failed most often, so it
+has the longest backoff. Because invocations are sent in order, that backoff would hold up all later invocations of the
+actor.
 
 To prevent that delay, the caller shortens the backoffs: once a later invocation is ready to be sent, the earlier ones
 wait at most 0.2 s more (``_BACKOFF_HOLD``).
@@ -155,16 +156,16 @@ These invocations may run out of order:
 - Invocations that were sent to a host that has failed. The caller marks them as *overdue*, and sends later invocations
   without waiting for them. If an overdue invocation is repeated, it runs after the later invocations that have run
   meanwhile.
-- Invocations that may run ahead of those in the actor's mailbox: calls of re-entrant methods, calls within a
-  transaction, and calls that the runtime itself makes. They do not join the actor's :class:`Line`. An earlier
-  invocation may be waiting for such a call, so making the call wait for that invocation could deadlock.
+- Calls of re-entrant methods, calls within a transaction, and the runtime's own calls. These calls may run ahead of the
+  actor's mailbox, and do not join the actor's :class:`Line`. An earlier invocation may be waiting for one of these
+  calls, so queueing the call behind it could deadlock.
 - An invocation that the actor's node rejects for overload. It loses its position in the caller's queue for that actor,
   for two reasons. The node may have accepted later invocations already. And the overload may affect only one method, so
   the rejected invocation's backoff must not hold up calls of other methods.
 - An invocation that has run and must run again, after a transaction conflict or because its save was based on a stale
   record. Its second run comes after the later invocations that have run meanwhile.
-- Invocations that are still unanswered on the old route when the caller takes a new route. The caller first waits for
-  their responses (rule 3), but only for a limited time.
+- Invocations that are still unanswered on the old route may be overtaken when the caller takes a new route. The caller
+  first waits for their responses (rule 3), but only for a limited time.
 
   The time is limited because a response may never come. For example, a node may have failed unnoticed. Or an invocation
   may be a long poll, which is ordered only because the caller does not know that its method is re-entrant.

@@ -1,8 +1,8 @@
 """Detects deadlocks between actors that wait for each other's invocations, on one node and across nodes.
 
-One chain of nested invocations can deadlock by returning to one of its own actors. Such an invocation is rejected when
-it is sent, unless its method is re-entrant (:mod:`chain`). This module handles separate chains that block each other,
-as when A's method invokes B while B's method invokes A.
+A chain of nested invocations can deadlock if it invokes an actor that is already in the chain. That invocation is
+rejected when it is sent, unless its method is re-entrant (:mod:`chain`). This module handles separate chains that block
+each other, as when A's method invokes B while B's method invokes A.
 
 In every such cycle, some actor is waiting for an invocation that it has made, while an invocation from another actor is
 queued in its mailbox. A node that hosts an actor in this situation collects the wait-for graph from its peers, and

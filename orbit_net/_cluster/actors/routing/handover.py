@@ -9,9 +9,12 @@ prevent a second activation:
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other about the same actor, the node that the hash ranks higher for that actor
    activates it.
-2. A node that would be a stand-in queries every peer, but a primary can usually skip the queries. Each response reports
-   whether the peer is a stand-in for any actor. Once a peer has reported that it is not, the primary stops querying
-   that peer. So a stable cluster soon sends no queries.
+2. A node that would be a stand-in queries every peer. A primary needs to query only the peers that may be stand-ins,
+   because no other peer could host its actor. Each response to a query therefore reports whether the peer is a stand-in
+   for any actor.
+
+   Once a peer has reported that it is not a stand-in, the primary stops querying that peer. So a stable cluster soon
+   sends no queries.
 
    Skipping the queries is safe because the peer must itself query the primary before it becomes a stand-in. When the
    peer sends a query about one of the primary's actors, the primary therefore resumes querying that peer. It resumes

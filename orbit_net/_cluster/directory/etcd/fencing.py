@@ -10,9 +10,9 @@ The offset plus etcd's current revision is called the *level*. It is an upper bo
 node places or claims an actor, it raises the offset as needed to keep the level close to the current time in
 microseconds. Tokens therefore keep growing with time, even if etcd loses its latest data.
 
-After a restore, the level is back at the time of the backup, and so is behind the clock. The next claim therefore
-raises the level to the current time. That is higher than every token from before the restore, because those tokens
-followed the clock too.
+A restore resets the level to the value that it had when the backup was taken, so the level is behind the clock. The
+next claim therefore raises the level to the current time. That is higher than every token from before the restore,
+because those tokens followed the clock too.
 """
 
 from __future__ import annotations

@@ -32,7 +32,8 @@ still true.
 Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The nodes delete the key
 in two ways, and in neither does B act on a stale read:
 
-1. B's lease ends. By then B has stopped using the lease, whether it expires or B revokes it: see ``Incarnation``.
+1. B's lease expires or is revoked by B, and etcd deletes the key with the lease. B has already stopped using the lease
+   by then (see ``Incarnation``), so it claims no actor under that lease.
 2. B releases the actor. etcd's response to the release raises B's floor, the lowest revision that B accepts in a read.
    If that response was lost, B repeats the release, and does not claim the actor again until a response has arrived. So
    each read that B accepts afterwards includes the deletion::
@@ -43,7 +44,8 @@ in two ways, and in neither does B act on a stale read:
        B  reads through Raft                 A's lease: B forwards the call
 
 A stale read is not safe if a third party deletes the actor's key or revokes B's lease. The third party could be an
-operator, or a second process with B's name. B may then claim the actor on the basis of a read from before the deletion.
+operator, or a second process with B's name. B may not see that deletion, and then its floor does not rise to the
+deletion's revision. So B may claim the actor on the basis of a read from before the deletion.
 
 Reading through Raft would not remove this risk, because the deletion can also happen while a slow response is on its
 way.

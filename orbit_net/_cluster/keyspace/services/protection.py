@@ -3,9 +3,9 @@
 With this setting, only the cluster's nodes may write the cluster's own keys or use the nodes' leases. Those keys and
 leases are called *protected*.
 
-A client's request is checked by the node that receives it. That node then forwards the request to the Raft leader in
-its own name. So the check sees only the receiving node's copy of the keys, which may lag behind the leader's. The rules
-therefore avoid depending on stored keys:
+Only the node that receives a client's request checks it. That node forwards the request under its own identity, so the
+Raft leader treats it as a node's request and does not check it again. The receiving node's copy of the keys may lag
+behind the leader's, so the rules avoid depending on stored keys:
 
 - A protected key is recognized by its prefix.
 - A protected lease is recognized by its ID, which comes from a reserved range. The keys attached to the lease would not

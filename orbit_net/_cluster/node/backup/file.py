@@ -2,14 +2,14 @@
 
 A file has these parts:
 
-1. The line ``orbit-net backup 1``, whose number is the format.
+1. The line ``orbit-net backup 1`` or ``orbit-net backup 2``, whose number is the format.
 2. ``StatePart`` messages. Each is preceded by its length, as four little-endian bytes.
 3. A length of zero.
 4. The SHA-256 of everything before it.
 
-A backup with records of durable actors has format 2, and starts with those records. The separate number makes an
-earlier release reject the file, instead of reading it and skipping those records. A backup without such records has
-format 1.
+If a backup contains records of durable actors, it has format 2, and those records come first among its messages. The
+separate number makes an earlier release reject the file, instead of reading it and skipping those records. A backup
+without such records has format 1.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ These invocations are not rejected:
 
 In the first second after a node's start, the rejection is postponed, because a healthy node joins within that second.
 An invocation waits, and is rejected only if the node has not joined by the end of the second. The wait must not use up
-the time for a retry on another node. So an invocation is rejected immediately if its deadline would leave less than 1 s
-for that retry.
+the time for a retry on another node. So an invocation is rejected immediately if, after the wait, less than 1 s would
+remain until its deadline.
 """
 
 from __future__ import annotations

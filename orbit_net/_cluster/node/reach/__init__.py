@@ -10,9 +10,9 @@ The idea
 --------
 
 Each node regularly queries each peer (:mod:`.probe`), and records which of its connections fail (:mod:`.evidence`).
-When node C queries node A, the response reports whether A can connect to C. So even if C's port is blocked, C learns of
-the fault, over the connections that C itself has opened. C then *withdraws* (:mod:`.withdrawal`): it gives its actors
-to its peers (:mod:`.handover`), and keeps running.
+Suppose that node C's port is blocked. C can still connect to node A and query it, and A's response reports that A
+cannot connect to C. C then *withdraws* (:mod:`.withdrawal`): it gives its actors to its peers (:mod:`.handover`), and
+keeps running.
 
 An example
 ----------

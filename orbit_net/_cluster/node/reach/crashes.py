@@ -1,9 +1,9 @@
 """Detects peers that keep crashing, from the directory's events. No I/O, and no clock.
 
-A node that stops on purpose announces that first, normally by setting its status in the directory to DRAINING. A node
-that stops without draining sends its peers a last reachability query instead, with the flag ``stopping``. The peers
-treat that flag like the status DRAINING. If a node's registration in the directory ends without either announcement,
-the node counts as crashed.
+A node that stops on purpose announces the stop beforehand, normally by setting its status in the directory to DRAINING.
+A node that stops without draining instead sets the flag ``stopping`` in one final reachability query to each peer. The
+peers treat that flag like the status DRAINING. If a node's registration in the directory ends without either
+announcement, the node counts as crashed.
 
 A peer that has crashed twice is on *probation* after its restart: it gets no actors while another node can take them.
 

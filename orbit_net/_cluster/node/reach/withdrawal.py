@@ -1,7 +1,7 @@
 """Decides when a node hands its actors to peers because they cannot connect to it, and when it hosts actors again.
 
-The node keeps running meanwhile. Handing the actors over is called *withdrawing*, and hosting actors again is called
-*returning*. This module performs no I/O, and reads no clock.
+Handing the actors over is called *withdrawing*, and hosting actors again is called *returning*. A withdrawn node keeps
+running. This module performs no I/O, and reads no clock.
 """
 
 from __future__ import annotations

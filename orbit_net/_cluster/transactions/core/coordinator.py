@@ -1,7 +1,7 @@
 """The two-phase commit coordinator as a sans-IO state machine: messages and time in, records and messages out.
 
-The protocol is presumed abort (Mohan, Lindsay and Obermarck, 1986). A transaction collects operations, sends Prepare to
-every participant, and commits if all vote yes.
+The coordinator uses the *presumed abort* variant of two-phase commit (Mohan, Lindsay and Obermarck, 1986). A
+transaction collects operations, sends Prepare to every participant, and commits if all vote yes.
 
 A commit decision is logged before it is sent, and stays in the log until all participants have acknowledged it. An
 abort is not logged, because a transaction that the coordinator does not know counts as aborted. For the same reason, a

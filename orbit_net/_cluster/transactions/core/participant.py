@@ -1,6 +1,6 @@
 """A node's two-phase commit participants as a sans-IO state machine: messages and time in, records and messages out.
 
-A participant logs a yes vote before it sends the vote, together with the state that the actor will have after a commit.
+Before it sends a yes vote, a participant logs both the vote and the state that the actor will have after a commit.
 Until the decision arrives, the actor is locked and the transaction is in doubt. If no decision arrives, the participant
 queries the coordinator.
 

@@ -12,8 +12,8 @@ has no state, and its newest receipt is 24 hours old, the node removes all its r
 record for receipts (its :mod:`archive`), the node empties that too.
 
 The actor's main record stays in the store, and keeps the timestamp of the newest receipt that was removed
-(:meth:`Receipts.without_results`). The actor needs this timestamp to reject a very late retry. A call that was first
-sent by that time may have been applied already, although it has no receipt.
+(:meth:`Receipts.without_results`). The actor needs this timestamp to reject a very late retry. If a call's first
+attempt was sent at or before this timestamp, the call may have been applied already, although its receipt is gone.
 
 The store has an index of due reminders, and listing deleted actors there would avoid the scan. That is not done, for
 three reasons:
@@ -27,9 +27,11 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor does not rely on a cached record that a sweep may have changed. A deleted actor stops trusting its cache an
-  hour before its receipts expire. From then on, its turns read the record from the store. The hour is a margin, in case
-  the clock of the sweeping node is ahead.
+- The actor does not rely on a cached record that a sweep may have changed. An actor that has deleted its state may
+  still be active, with its record cached. A sweep changes that record only after the receipts expire.
+
+  Starting an hour before the receipts expire, the actor therefore rereads the record from the store before its turns.
+  The hour is a margin, in case the sweeping node's clock is ahead.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::

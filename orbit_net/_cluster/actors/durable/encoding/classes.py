@@ -1,7 +1,7 @@
 """The converters of classes with fields: dataclasses, named tuples, typed dictionaries and protobuf messages. No I/O.
 
-A converter for an actor's state is created with ``stored=True``. Such a converter rejects an object that would be
-different after it is written and read back.
+With ``stored=True``, a converter rejects an object during encoding if the object would read back differently. The
+converters for an actor's state use this option.
 """
 
 from __future__ import annotations

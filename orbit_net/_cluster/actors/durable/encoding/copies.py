@@ -1,8 +1,8 @@
-"""Notices when a dataclass or named tuple is copied, so that the copy inherits the original's unknown fields. No I/O.
+"""Detects when a dataclass or named tuple is copied, so that the copy keeps stored fields that its class lacks.
 
-*Unknown fields* are stored fields that this node's version of a class lacks. ``replace(old, id=2)`` is a copy, and must
-keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new object, and must not get them. The two results
-can be equal, so comparing values cannot distinguish them.
+A stored object may have fields that this node's version of its class lacks. These are its *unknown fields*.
+``replace(old, id=2)`` is a copy, and must keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new
+object, and must not get them. The two results can be equal, so comparing values cannot distinguish them.
 
 So this module observes the copying itself. Once an object is read with unknown fields, the module wraps the methods of
 its class that take part in copying, such as ``__copy__``. Other classes are left as they are.
@@ -10,7 +10,7 @@ its class that take part in copying, such as ``__copy__``. Other classes are lef
 A copy that bypasses the wrapped methods does not get the unknown fields. If such a copy replaces the original in the
 state, the node logs a warning when it saves the state.
 
-Only :mod:`unknown_fields` uses this module.
+This module performs no I/O, and only :mod:`unknown_fields` uses it.
 """
 
 from __future__ import annotations

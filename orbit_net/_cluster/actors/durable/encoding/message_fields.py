@@ -6,10 +6,10 @@ are found by comparing the stored JSON with the JSON of the parsed message.
 To write unknown fields back, the runtime must know which message they belong to. Normally it looks them up by the
 identity of the Python object. With Google's protobuf library, that lookup would fail in two ways:
 
-- The library copies a message into its parent. The same message is then a new object, and would lose its unknown
+- The library copies a message into its parent. The copy is a different Python object, so it would lose its unknown
   fields.
-- The library replaces a message by overwriting it in place. A new message is then the old object, and would inherit the
-  old message's unknown fields.
+- The library replaces a message by overwriting it in place. The Python object stays the same, so the new message would
+  inherit the old message's unknown fields.
 
 So a message of Google's library carries a *marker* instead: a digest that identifies its unknown fields. The marker is
 stored inside the message, as an undeclared field of the binary format. When the library copies or clears the message,

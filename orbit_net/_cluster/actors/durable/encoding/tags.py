@@ -4,12 +4,12 @@ For example, the JSON of an object in a ``Card | Cash`` field does not show whic
 the tag ``Card`` or ``Cash``. A tag is one of these strings:
 
 - the class name of a union member;
-- for a union member that is not a class with fields, its annotation with the prefix ``as``, such as ``as list[int]``;
+- the word ``as`` and a union member's annotation, such as ``as list[int]``, if the member is not a class with fields;
 - the time zone of a ``time`` or ``datetime``;
 - ``tuple``, for a tuple without an annotation.
 
 In memory, a tagged value is an instance of a subclass of ``dict``, ``list``, ``str``, ``int`` or ``float``, with the
-attribute ``tag``. A tuple simply stays a tuple.
+attribute ``tag``. A tuple needs no such subclass, because its Python type already shows that it is a tuple.
 
 In a stored record or an invocation's header, the tags are kept *beside* the value, so a reader that does not know tags
 can ignore them. They form a tree that mirrors the value. For example, the tree ``{".payments": ["Card", null]}`` gives
@@ -17,10 +17,11 @@ the tag ``Card`` to the first of two items in the field ``payments``.
 
 A value's tree has one of three forms:
 
-- A string is the value's own tag.
-- An array has a tree for each item of the value, or null for an item without tags.
-- An object is used if the value has tagged fields, or if a list has both its own tag and tagged items. The object can
-  have three sorts of keys:
+- The tree is a string if only the value itself has a tag. The string is that tag.
+- The tree is an array if the value is a list in which only the items contain tags. The array has a tree for each item,
+  or null for an item without tags.
+- The tree is an object if the value has tagged fields, or if the value is a list that has both its own tag and tagged
+  items. The object can have three sorts of keys:
 
   - The key ``is`` holds the value's own tag.
   - A key that starts with a dot, such as ``.payments``, holds the tree of that field.

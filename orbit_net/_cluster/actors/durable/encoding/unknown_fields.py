@@ -1,7 +1,8 @@
-"""Keeps the fields that a newer class has written and this node's class lacks, and writes them back. No I/O.
+"""Keeps the stored fields that this node's version of a class lacks, and writes them back. No I/O.
 
-These *unknown fields* are not attributes, so a program cannot see them. They are kept separately, and looked up by the
-identity of the object that they belong to. For protobuf messages, see :mod:`message_fields`.
+A newer version of the class may have written such *unknown fields*. They are not attributes, so a program cannot see
+them. They are kept separately, and looked up by the identity of the object that they belong to. For protobuf messages,
+see :mod:`message_fields`.
 
 A copy of an object, such as one from ``dataclasses.replace``, inherits the object's unknown fields. A newly constructed
 object has none. There is one exception: if a turn replaces the whole state with a new object, that object inherits the

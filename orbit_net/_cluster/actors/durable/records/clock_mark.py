@@ -1,4 +1,4 @@
-"""Notices that the wall clock has gone back, even across a restart, and finds the reminders that are delayed by it.
+"""Detects that the wall clock was set back, even across a restart, and finds the reminders that this change delays.
 
 Suppose that a node's clock is a year ahead when it schedules a periodic reminder. After the clock is corrected, that
 reminder is *stranded*: it is not due for a year. The store's index of reminders shows nothing unusual, since a reminder

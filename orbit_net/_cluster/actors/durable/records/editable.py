@@ -1,8 +1,8 @@
-"""The form in which an operator sees and edits a state, and the validation of an edited one. No I/O.
+"""Converts an actor's state to a form that an operator can view and edit, and validates the edited state. No I/O.
 
-A *tag* records what a value's JSON does not show, such as its class. A stored record keeps all tags in a tree beside
-the state, and after an edit that tree would no longer match the state. So in the editable form, each value carries its
-own tag:
+A *tag* records what a value's JSON does not show, such as its class. A stored record keeps the tags apart from the
+state, in a tree of the same shape. After an edit, that tree would no longer match the state. So in the editable form,
+each value carries its own tag:
 
 - An object whose tag is a class name has that tag in its field ``$type``.
 - Any other tagged value is wrapped: ``{"$type": tag, "$value": value}``.

@@ -16,25 +16,26 @@ time of the call's first attempt with the horizon of ``slots``:
 - If the first attempt was sent after the horizon, the call has certainly not been applied, and the retry runs.
 - Otherwise the call may have been applied, and the actor rejects the retry.
 
-A *first* attempt is not rejected merely because its time is before the horizon of ``slots``. That time comes from the
-caller's clock, so a slow clock can make even a new call look older than the horizon.
+A *first* attempt is not rejected merely because its time is before the horizon of ``slots``. The attempt's time comes
+from the caller's clock, so a slow clock can make even a new call look older than the horizon.
 
 The table ``retries`` covers the rare case in which a first attempt is a duplicate. Suppose that the first attempt is
 delayed, and its retry arrives earlier and is applied. The actor records the call's slot and sequence number in
 ``retries``, which keeps its entries much longer than ``slots`` does. So the actor recognises the late first attempt
 even after ``slots`` has dropped the receipt.
 
-If ``retries`` has no entry for the slot, it may have dropped that entry too. The actor then rejects a first attempt
-whose time is no later than the horizons of both ``slots`` and ``retries``.
+A missing entry in ``retries`` does not prove that a first attempt is new, because that table also drops old entries. So
+when ``retries`` has no entry for the slot, the actor compares the attempt's time with two horizons: that of ``slots``
+and that of ``retries``. It rejects the attempt if the time is at or before both.
 
-A caller whose clock is ahead must not harm other callers. A receipt in ``slots`` gets its time from the caller's clock,
-so that time could be in the future. Dropping the receipt would then move the horizon, the time of the latest dropped
-receipt, into the future too. The actor would reject other callers' retries that have no receipt, because their calls
-were sent before that horizon.
+Without a precaution, a caller whose clock is ahead could harm other callers. A receipt in ``slots`` gets its time from
+the caller's clock, so this caller's receipt would have a time in the future. Dropping that receipt would move the
+table's horizon into the future too. Every call of the other callers would then look older than the horizon, so the
+actor would reject any retry without a receipt.
 
-So the actor never gives a receipt a time later than the actor's own clock shows. Instead, it records by how much the
-caller's clock is ahead (the caller's *lead*). When that caller retries a call, the actor subtracts the lead from the
-call's timestamp before comparing it with the horizon. The timestamps of other callers are not adjusted.
+To prevent that harm, the actor caps a receipt's time at the current time on its own clock. It also records by how much
+the caller's clock is ahead (the caller's *lead*). When that caller retries a call, the actor subtracts the lead from
+the call's timestamp before comparing it with the horizon. The timestamps of other callers are not adjusted.
 """
 
 from __future__ import annotations

@@ -11,8 +11,9 @@ may still be writing more.
 The idea
 --------
 
-The check compares classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). The store
-has a record ``#schema/Type`` with every schema in which actors of that type may still be stored (:mod:`.history`).
+The check compares classes, and not records. Each node describes its classes as *schemas* (:mod:`.schemas`). For each
+actor type, the store has a record ``#schema/Type`` (:mod:`.history`). That record lists every schema that a stored
+actor of the type might still have.
 
 A starting node compares its own schema with each recorded one (:mod:`.rules`). The changes that it finds are called
 *findings*, and fall into three groups:

@@ -4,9 +4,10 @@ A node must notice when a class has lost an *upgrade step*: the part of its ``up
 of one version to the next. For that purpose the store keeps a *schema history* of each type, which lists the type's
 schemas and upgrade steps. :mod:`.upgrade_steps` compares the class with that history.
 
-Version 0.4.0 of orbit_net records only schemas in a history. A node that reads such a history has to guess the upgrade
-steps, and guesses at most one. If schema version N was the first to have a hook, the hook probably converted schema
-version N - 1 to N. :func:`is_suggested` decides from the schemas whether to make that guess.
+A history written by the older orbit_net release 0.4.0 contains only schemas, and no upgrade steps. A node that reads
+such a history has to guess the upgrade steps, and guesses at most one. If schema version N was the first to have a
+hook, the hook probably converted schema version N - 1 to N. :func:`is_suggested` decides from the schemas whether to
+make that guess.
 
 For example, suppose that schema version 1 had no hook and version 2 had one, both under orbit_net 0.4.0. A later class
 that has no hook has then probably lost the conversion from version 1 to version 2.
@@ -16,20 +17,22 @@ hook: it calls the hook on a dummy state, and observes which fields the hook use
 objects instead of values. If the probe does not show the guessed upgrade step, the node normally discards the guess and
 logs a warning.
 
-In three cases, the upgrade step may instead have existed and been deleted. The node then keeps the guess, and rejects
-the records that would need the upgrade step:
+There are three exceptions, in which a step that the probe does not show may once have existed and been deleted since.
+The node then keeps the guess, and rejects the records that would need the upgrade step:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
-- This deployment raises the class's version, and the hook does not touch the state at all when it is probed for the
-  guessed step. The new hook then certainly lacks the step, but the previous version's hook may have had it.
+- The class's version is higher than in the previous deployment, and the hook does not touch the state at all when
+  probed for the guessed step. So the current hook certainly lacks the step. But the hook may have been rewritten for
+  the new version, and the old hook may have had the step.
 
 A history may also contain a guess that is not labelled as one. orbit_net 0.5.0 makes the same guess when a history has
 no upgrade steps, but records it as if a probe had shown the step.
 
-So a node with a later orbit_net checks whether a step recorded by 0.5.0 could be such a guess. That is possible if the
-step leads to the first schema version with a hook, and the history also has a later schema version. If the node's own
-probe does not show that step, the node may discard it too.
+So a node with a later orbit_net checks whether a step recorded by 0.5.0 could be a guess. Release 0.5.0 guesses only
+one step: the conversion into the first schema version that had a hook. It makes that guess only if the history also has
+a later schema version. If a recorded step fits this description and the node's own probe does not show it, the node may
+discard it as a wrong guess.
 """
 
 from __future__ import annotations

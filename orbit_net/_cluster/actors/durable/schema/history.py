@@ -1,7 +1,7 @@
 """The schema history of an actor type: all schemas in which its actors may be stored. No I/O.
 
-A *schema* describes the stored form of a class. This module also decides whether a new schema may be added to a
-history, by comparing it with each recorded schema.
+A *schema* describes the stored form of a class. Before a new schema is added to a history, this module compares it with
+each recorded schema, and may reject it.
 
 A history is stored as an entry of a schema file (:mod:`.file`), or as the record ``#schema/Type``. The record looks
 like this::
@@ -11,17 +11,20 @@ like this::
 The record may also have the field ``steps``. For each earlier version, that field describes the conversion to the next
 version, its *upgrade step* (:class:`UpgradeStep`). Release 0.4.0 drops the field when it writes the record.
 
-Each item of ``steps`` has a list ``converts``, which names the fields that the upgrade step converts. If those fields
-are unknown, the list is ``["state"]``, which stands for the whole state. Release 0.5.0 writes ``["state"]`` in two
-different cases:
+Each item of ``steps`` has a list ``converts``, which names the fields that the upgrade step converts. If it is not
+known which fields the step converts, the list is ``["state"]``, which stands for the whole state. Release 0.5.0 writes
+``["state"]`` in two different cases:
 
 - It has seen ``upgrade_state`` perform the upgrade step.
 - It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
 
-A later node may discard a guess that seems wrong, but must not discard an upgrade step that was seen. Releases after
-0.5.0 therefore check such an item only once, and add the mark ``"certain":true`` if they keep the step. So the mark
-means either that the step was seen, or that it was guessed and the check has kept the guess. A marked upgrade step is
-never discarded as a wrong guess.
+The two cases look the same in the record, but only a guessed step may be discarded. So when a release after 0.5.0 first
+reads a ``["state"]`` item, it checks whether the step seems to be a wrong guess. For that check, the node calls
+``upgrade_state`` with placeholder values, and also compares the recorded schemas.
+
+If the node keeps the step, it adds the mark ``"certain":true`` to the item. The mark thus means that the step was seen,
+or that it was guessed and has passed the check. A marked step is never discarded as a wrong guess, so this check runs
+only once.
 
 Release 0.5.0 drops the mark when it writes the record.
 

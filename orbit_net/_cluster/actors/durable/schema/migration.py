@@ -1,4 +1,4 @@
-"""Rewrites the state of all actors of a type in its current schema, so that the earlier schemas can be retired.
+"""Converts every stored actor of one type to the type's current schema, so that earlier schemas can be retired.
 
 A migration skips each record that is already in the current schema. So an interrupted migration needs no saved
 position, and simply runs again from the start.

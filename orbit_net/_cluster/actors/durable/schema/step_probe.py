@@ -3,9 +3,10 @@
 The problem
 -----------
 
-To notice that a class has lost a conversion, a node must know what the ``upgrade_state`` hook does for each version. In
-general, the hook's source cannot be analysed. Calling the hook with made-up data is not safe either: it may look the
-values up, pass them to other code, or exit on a value that it does not know.
+A class's ``upgrade_state`` hook converts old versions of its state, and a node must notice if part of that code is
+deleted. So the node must know what the hook does for each version. In general, the hook's source cannot be analysed.
+Calling the hook with made-up data is not safe either: the hook may look the values up, pass them to other code, or exit
+on a value that it does not know.
 
 The idea
 --------
@@ -31,9 +32,10 @@ The upgrade step                              ``paths``                        `
 ``raise ValueError``                          ``state``, which means unknown   no
 ============================================= ================================ ============================
 
-A placeholder may outlive its probe, for example if the hook logs it and another thread formats the log record. So a
-placeholder raises its exception only during its own probe, and only in that probe's thread. Anywhere else it is
-*inert*: it acts as an empty mapping, and prints as the path of its field.
+A placeholder ends a probe by raising an exception when the hook needs its real value. But a placeholder may outlive its
+probe, for example if the hook logs it and another thread formats the log record. So a placeholder raises the exception
+only during its own probe, and only in that probe's thread. Anywhere else it is *inert*: it acts as an empty mapping,
+and prints as the path of its field.
 
 The probe is a heuristic, and is not to be extended. A class that needs certainty sets ``strict_upgrades``.
 """

@@ -3,10 +3,10 @@
 A class converts old states in its ``upgrade_state`` hook. An *upgrade step* is the part of that hook that converts a
 state of one version to the next. Upgrade step 1 converts version 1 to version 2.
 
-Suppose that an upgrade step converts a balance from cents to euros, and that a later class loses this step. A node must
-notice the loss, or it would read old balances as euros. Comparing types does not reveal the loss, because cents and
-euros may both be integers. Checking that the hook changes each old record does not work either, because even a correct
-step leaves a balance of zero unchanged.
+Suppose that an upgrade step converts a balance from cents to euros, and that a later release of the class drops this
+step. A node must notice the loss, or it would read old balances as euros. Comparing types does not reveal the loss,
+because cents and euros may both be integers. Checking that the hook changes each old record does not work either,
+because even a correct step leaves a balance of zero unchanged.
 
 So a node *probes* each upgrade step: it calls the ``upgrade_state`` hook with placeholders instead of values, and sees
 which fields the hook converts. It records those fields in the type's *schema history* in the store.
@@ -17,11 +17,11 @@ its default value. The other is removing a stored field that the class no longer
 Every later version of the class must still convert the recorded fields. If a class no longer converts one, it has a
 *gap*, and the node does not read a record that needs the missing conversion.
 
-A correct class may have raised its version without converting anything. So a node normally requires only those upgrade
-steps that the schema history records.
+A class's version number can go up without any conversion, so a version without an upgrade step is not necessarily an
+error. A node therefore normally requires only those upgrade steps that the schema history records.
 
-There is one exception: a class that sets ``strict_upgrades`` must have an upgrade step whenever it raises its version.
-The setting is not retroactive, so a step that was optional in an earlier deployment stays optional.
+There is one exception: a class that sets ``strict_upgrades`` must have an upgrade step whenever its version number goes
+up. The setting is not retroactive, so a step that was optional in an earlier deployment stays optional.
 
 For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
 
@@ -30,20 +30,22 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
     if version == 2:
         data = {name: value for name, value in data.items() if value is not None}
 
-- A node starts with version 2 of the class. It probes upgrade step 1, by calling the hook with placeholders instead of
-  values. Dividing the placeholder of ``balance`` raises an exception that names this field. So the schema history
-  records that upgrade step 1 converts ``state.balance``.
+- A node starts with version 2 of the class. It probes upgrade step 1 (from version 1 to 2) by calling the hook with
+  placeholders instead of values. A placeholder reports its use by raising an exception, so the division reveals that
+  the step converts ``state.balance``. The schema history records this conversion.
 - A node starts with version 3, and probes upgrade step 2, which drops the values that are None. The probe passes
   placeholder objects instead of values, so nothing is dropped. Upgrade step 2 is therefore recorded as converting
   nothing. It still runs on every record of version 1 or 2.
-- A later class loses upgrade step 1. The history lists a conversion of ``state.balance``, but the hook no longer uses
-  that field. This missing conversion is a gap: reading a record of version 1 fails, and leaves the record unchanged.
-  Such reads fail until the upgrade step is back or an operator accepts the gap, but records of version 2 stay readable.
-- A later class loses upgrade step 2. The history lists no field for that upgrade step, so the loss goes unnoticed, and
-  nothing fails.
+- A later release of the class drops upgrade step 1. The history lists a conversion of ``state.balance``, but the hook
+  no longer uses that field. Such a missing conversion is called a *gap*.
 
-A probe can miss an upgrade step that exists, such as a step that only drops the values that are None. So a probe has
-three possible outcomes:
+  Because of the gap, reading a record of version 1 fails, and leaves the record unchanged. Such reads fail until the
+  upgrade step is back or an operator accepts the gap, but records of version 2 stay readable.
+- A later release of the class drops upgrade step 2. The history lists no field for that upgrade step, so the loss goes
+  unnoticed, and nothing fails.
+
+A probe can fail to detect an upgrade step that exists, such as a step that only drops None values. So finding nothing
+does not always prove that there is no step. A probe therefore has three possible outcomes:
 
 - It *sees* an upgrade step if the hook uses a field.
 - It *rules out* an upgrade step if the hook returns the state without touching it.

@@ -1,10 +1,11 @@
 """An actor's lock for transactions, and the decision which transaction runs, waits or aborts. No I/O.
 
-Deadlocks are prevented by wait-die. When a transaction needs a lock that another transaction holds, their ages decide
-how long it waits before it aborts:
+Deadlocks are prevented by a variant of wait-die. In plain wait-die, a transaction waits without a limit for a younger
+lock holder, and aborts immediately if the holder is older. In this variant, the transaction waits for a limited time in
+both cases, and aborts if it still lacks the lock:
 
-- If the holder is younger, the transaction waits for up to 1 s. Plain wait-die would wait without a limit. The limit is
-  needed because a deadlock may also involve a turn that belongs to no transaction.
+- If the holder is younger, the transaction waits for up to 1 s. The limit is needed because wait-die orders only
+  transactions, and a deadlock may also involve a turn outside any transaction.
 - If the holder is older, the transaction waits only about 10 ms.
 
 After an abort, the actor that started the transaction (its *root*) ends its turn. If the caller's deadline leaves

@@ -3,9 +3,9 @@
 When an actor is activated, a commit of an earlier activation or of a transaction may still be on its way to the store.
 Such a late commit would make the cached record stale.
 
-So until this activation has written the record, a turn runs only on a record that was read after the turn's call
-arrived. That read includes every commit that had finished before the call was made, so the call cannot miss an earlier
-change. One read can serve several queued calls.
+Once this activation has written the record, the store rejects late commits. Until then, the activation rereads the
+record after each call arrives, before that call's turn runs. That read includes every commit that had finished before
+the call was made, so the call cannot miss an earlier change. One read can serve several queued calls.
 
 The cache becomes *trusted* once this activation has written the record, and turns then run without a read. That is safe
 because the write changes the record's version, so any late commit fails its version check. The trust ends when another
