@@ -4,9 +4,12 @@ With the general protobuf codec, each save in a batch needs six message objects 
 response. This module avoids most of that work. With 64 actors on etcd, it cuts the node's CPU time for a durable call
 by 17 %.
 
-A request is encoded directly, into the same bytes that the general codec writes, provided that no key is empty
-(``tests/cluster/state/test_etcd_wire.py`` compares the two). Most operations in a response have the same result as one
-another, so each distinct result is decoded only once.
+For a request, this module writes the bytes directly. They equal the bytes of the general codec
+(``tests/cluster/state/test_etcd_wire.py`` compares the two). The exception is an empty key: this module writes it as a
+field of length 0, which the general codec omits.
+
+For a response, this module decodes each distinct result only once, because most operations in a batch have identical
+results.
 """
 
 from __future__ import annotations

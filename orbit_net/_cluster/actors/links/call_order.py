@@ -68,13 +68,17 @@ Invocations of an actor share a trail if they agree in all of the following:
 
 Different callers that send through the same node may therefore share a trail, which does no harm.
 
-Separating trails by the count has two purposes:
+Invocations with different ``attempts`` counts get separate trails for two reasons:
 
-- The count lets an invocation escape a routing loop, which stale directory caches can cause. A trail keeps its next
-  node even after the caches are corrected (rule 4). Without the count, the invocation would rejoin its own trail in
-  each lap, and stay in the loop. With the count, each lap starts a new trail, whose next node is looked up afresh.
-- The count lets retries get through. Once one invocation is rejected, its trail rejects the later ones too (rule 5),
-  and would also reject their retries. So the caller sends the retries with a higher count, which starts a new trail.
+- An invocation must be able to escape a routing loop. Suppose that stale directory caches make nodes A and B forward an
+  invocation to each other. The invocation reaches A with the count 1, and returns to A with the count 3. Each new count
+  starts a new trail, for which A looks up the actor's host again.
+
+  If A reused the earlier trail, the loop would outlast the stale caches. A trail keeps forwarding to the same node
+  while any of its invocations is unanswered (rule 4).
+- Retries must be able to get through. Suppose that a node rejects an invocation whose ``attempts`` count is 0. That
+  invocation's trail then rejects all later invocations with the count 0 (rule 5), which would include the retry. So the
+  caller sends the retry with the count 1, which starts a new trail.
 
 With rules 1 to 5, each hop keeps the order of the hop before it, for any number of moves.
 
@@ -111,9 +115,12 @@ unanswered ones (rule 1), so a caller that always has an invocation in flight wo
 So once a response has shown the move, the caller's :class:`Line` keeps the old route for only 2 s more (``_DETOUR``).
 The line then *pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
 
-At the end of the pause, none of the caller's invocations is unanswered, so the forwarding nodes can leave the old route
-too (rule 4). The pause costs only about one round trip, because the held invocations would have been queued behind the
-sent ones anyway.
+The pause also ends detours further along the route. Suppose that the caller sends through a gateway node G, which
+forwards to the actor's old host. G keeps forwarding there as long as any invocation that it has forwarded is unanswered
+(rule 4). At the end of the pause, all the caller's invocations are answered, so G can switch to the new host.
+
+The pause costs only about one round trip, because the held invocations would have been queued behind the sent ones
+anyway.
 
 A slow invocation, such as a long poll, must not prolong the pause. So if no response arrives for 0.1 s
 (``_PROGRESS``), the line sends the held invocations along the old route after all, and pauses again later.
@@ -140,10 +147,11 @@ The evidence depends on the caller:
   no result arrives from that gateway in the next 0.2 s, the invocations sent to it become overdue. The client applies
   this rule only while some other gateway responds.
 
-A different problem arises when a host is killed: it refuses connections, but remains the actor's host until its lease
-ends. Meanwhile each invocation is retried with a growing backoff. The oldest invocation has failed most often, so it
-has the longest backoff. Because invocations are sent in order, that backoff would hold up all later invocations of the
-actor.
+A different problem arises when the actor's node is killed. Connections to that node are refused, but the directory
+names it as the actor's host until its lease ends. Meanwhile the caller retries each invocation with a growing backoff.
+
+The oldest invocation has failed most often, so it has the longest backoff. Because invocations are sent in order, that
+backoff would hold up all later invocations of the actor.
 
 To prevent that delay, the caller shortens the backoffs: once a later invocation is ready to be sent, the earlier ones
 wait at most 0.2 s more (``_BACKOFF_HOLD``).
@@ -164,8 +172,9 @@ These invocations may run out of order:
   the rejected invocation's backoff must not hold up calls of other methods.
 - An invocation that has run and must run again, after a transaction conflict or because its save was based on a stale
   record. Its second run comes after the later invocations that have run meanwhile.
-- Invocations that are still unanswered on the old route may be overtaken when the caller takes a new route. The caller
-  first waits for their responses (rule 3), but only for a limited time.
+- Invocations that are still unanswered when the caller switches to a new route. Suppose that invocation 1 was sent to
+  node A, and invocation 2 must now go to node B. The caller waits for the response to 1 before it sends 2 (rule 3), but
+  only for a limited time. Once that time has passed, 2 may overtake 1.
 
   The time is limited because a response may never come. For example, a node may have failed unnoticed. Or an invocation
   may be a long poll, which is ordered only because the caller does not know that its method is re-entrant.

@@ -10,8 +10,8 @@ prevent a second activation:
    there. If two nodes query each other about the same actor, the node that the hash ranks higher for that actor
    activates it.
 2. A node that would be a stand-in queries every peer. A primary needs to query only the peers that may be stand-ins,
-   because no other peer could host its actor. Each response to a query therefore reports whether the peer is a stand-in
-   for any actor.
+   because no other peer could host its actor. At first, the primary does not know which peers those are, so it queries
+   all of them. Each peer's response also reports whether that peer is a stand-in for any actor.
 
    Once a peer has reported that it is not a stand-in, the primary stops querying that peer. So a stable cluster soon
    sends no queries.

@@ -32,8 +32,9 @@ still true.
 Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The nodes delete the key
 in two ways, and in neither does B act on a stale read:
 
-1. B's lease expires or is revoked by B, and etcd deletes the key with the lease. B has already stopped using the lease
-   by then (see ``Incarnation``), so it claims no actor under that lease.
+1. B's lease ends, and etcd deletes the key with the lease. A lease ends when it expires or when B revokes it. B keeps a
+   conservative expiry time on its own clock (see ``Incarnation``), and so stops using the lease before it can expire. B
+   also stops using the lease before revoking it, so B never claims an actor under an ended lease.
 2. B releases the actor. etcd's response to the release raises B's floor, the lowest revision that B accepts in a read.
    If that response was lost, B repeats the release, and does not claim the actor again until a response has arrived. So
    each read that B accepts afterwards includes the deletion::

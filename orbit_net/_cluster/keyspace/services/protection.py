@@ -3,9 +3,11 @@
 With this setting, only the cluster's nodes may write the cluster's own keys or use the nodes' leases. Those keys and
 leases are called *protected*.
 
-Only the node that receives a client's request checks it. That node forwards the request under its own identity, so the
-Raft leader treats it as a node's request and does not check it again. The receiving node's copy of the keys may lag
-behind the leader's, so the rules avoid depending on stored keys:
+A client's request is checked against these rules only once, by the node that receives it. That node forwards the
+request under its own identity, so the Raft leader treats it as a node's request and does not check it again.
+
+The check must work even on a node whose copy of the keys lags behind the leader's. So the rules avoid depending on
+stored keys:
 
 - A protected key is recognized by its prefix.
 - A protected lease is recognized by its ID, which comes from a reserved range. The keys attached to the lease would not

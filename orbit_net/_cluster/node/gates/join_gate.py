@@ -15,10 +15,12 @@ These invocations are not rejected:
   so a rejection would not help them. The node's invocation router does not apply this gate to them.
 - An invocation that reaches a node which is shutting down and has revoked its lease. The node forwards it.
 
-In the first second after a node's start, the rejection is postponed, because a healthy node joins within that second.
-An invocation waits, and is rejected only if the node has not joined by the end of the second. The wait must not use up
-the time for a retry on another node. So an invocation is rejected immediately if, after the wait, less than 1 s would
-remain until its deadline.
+A healthy node joins within 1 s of its start, so an invocation that arrives earlier normally waits. If the node has not
+joined 1 s after its start, it rejects the waiting invocations.
+
+An invocation waits only if its caller would still have at least 1 s afterwards to retry on another node. Suppose that a
+node starts at 0 s, and an invocation arrives at 0.3 s. If the invocation's deadline is at 2 s or later, it waits. If
+the deadline is earlier, the node rejects the invocation without waiting.
 """
 
 from __future__ import annotations

@@ -11,9 +11,12 @@ To remove those receipts, the nodes periodically *sweep* the store: they read al
 has no state, and its newest receipt is 24 hours old, the node removes all its receipts. If the actor has a second
 record for receipts (its :mod:`archive`), the node empties that too.
 
-The actor's main record stays in the store, and keeps the timestamp of the newest receipt that was removed
-(:meth:`Receipts.without_results`). The actor needs this timestamp to reject a very late retry. If a call's first
-attempt was sent at or before this timestamp, the call may have been applied already, although its receipt is gone.
+The actor's main record stays in the store, so that the actor can still reject a very late retry. For that purpose, the
+record keeps the timestamp of the newest receipt that was removed (:meth:`Receipts.without_results`).
+
+Suppose that this timestamp is 10:00 on Monday, and a retry arrives on Wednesday. If the call's first attempt was sent
+at or before 10:00 on Monday, the actor rejects the retry. The call may have been applied already, and no receipt is
+left to show whether it was.
 
 The store has an index of due reminders, and listing deleted actors there would avoid the scan. That is not done, for
 three reasons:
@@ -27,11 +30,11 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor does not rely on a cached record that a sweep may have changed. An actor that has deleted its state may
-  still be active, with its record cached. A sweep changes that record only after the receipts expire.
+- The actor stops using its cached copy of the record before a sweep can change the record. Suppose that an actor
+  deletes its state but stays active, and that its receipts expire at 10:00. A sweep leaves the record alone until
+  10:00. From 09:00, the actor rereads the record from the store before it runs a call.
 
-  Starting an hour before the receipts expire, the actor therefore rereads the record from the store before its turns.
-  The hour is a margin, in case the sweeping node's clock is ahead.
+  The extra hour is a margin, in case the sweeping node's clock is ahead.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::

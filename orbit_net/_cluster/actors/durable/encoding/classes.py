@@ -1,7 +1,9 @@
 """The converters of classes with fields: dataclasses, named tuples, typed dictionaries and protobuf messages. No I/O.
 
-With ``stored=True``, a converter rejects an object during encoding if the object would read back differently. The
-converters for an actor's state use this option.
+With ``stored=True``, a converter refuses to encode an object if decoding the result would give different values. For
+example, a dataclass's constructor may round prices, while the program has assigned 1.234 directly to the field
+``price``. Decoding would call the constructor and give 1.23, so the converter rejects the object. The converters for an
+actor's state use this option.
 """
 
 from __future__ import annotations

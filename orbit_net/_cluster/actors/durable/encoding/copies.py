@@ -1,8 +1,12 @@
-"""Detects when a dataclass or named tuple is copied, so that the copy keeps stored fields that its class lacks.
+"""Detects when a dataclass or named tuple is copied, so that saving the copy loses no stored data.
 
-A stored object may have fields that this node's version of its class lacks. These are its *unknown fields*.
-``replace(old, id=2)`` is a copy, and must keep the unknown fields of ``old``. ``Invoice(2, old.customer)`` is a new
-object, and must not get them. The two results can be equal, so comparing values cannot distinguish them.
+Suppose that a newer version of the class ``Invoice`` has saved an invoice with the fields ``id``, ``customer`` and
+``tax``. This node's version of the class does not define ``tax``. The node still keeps the value of ``tax`` for the
+decoded object, and writes it back when it saves that object. Such a field is called an *unknown field*.
+
+If ``old`` is the decoded invoice, ``replace(old, id=2)`` is a copy, and must keep the unknown fields of ``old``.
+``Invoice(2, old.customer)`` is a new object, and must not get them. The two results can be equal, so comparing values
+cannot distinguish them.
 
 So this module observes the copying itself. Once an object is read with unknown fields, the module wraps the methods of
 its class that take part in copying, such as ``__copy__``. Other classes are left as they are.

@@ -18,8 +18,9 @@ the tag ``Card`` to the first of two items in the field ``payments``.
 A value's tree has one of three forms:
 
 - The tree is a string if only the value itself has a tag. The string is that tag.
-- The tree is an array if the value is a list in which only the items contain tags. The array has a tree for each item,
-  or null for an item without tags.
+- The tree is an array if the value is a list that has no tag of its own, but has tags in its items. The array has a
+  tree for each item, or null for an item without tags. For example, ``["Card", null]`` describes a list of two items,
+  of which only the first has a tag.
 - The tree is an object if the value has tagged fields, or if the value is a list that has both its own tag and tagged
   items. The object can have three sorts of keys:
 

@@ -24,14 +24,22 @@ delayed, and its retry arrives earlier and is applied. The actor records the cal
 ``retries``, which keeps its entries much longer than ``slots`` does. So the actor recognises the late first attempt
 even after ``slots`` has dropped the receipt.
 
-A missing entry in ``retries`` does not prove that a first attempt is new, because that table also drops old entries. So
-when ``retries`` has no entry for the slot, the actor compares the attempt's time with two horizons: that of ``slots``
-and that of ``retries``. It rejects the attempt if the time is at or before both.
+``retries`` also drops old entries, so a first attempt can be a duplicate even if ``retries`` has no entry for its slot.
+The actor then checks whether both tables may have dropped the call. It uses each table's horizon, the time of the
+latest entry that the table has dropped. Suppose that the horizon of ``slots`` is 10:00, and the horizon of ``retries``
+is 08:00:
 
-Without a precaution, a caller whose clock is ahead could harm other callers. A receipt in ``slots`` gets its time from
-the caller's clock, so this caller's receipt would have a time in the future. Dropping that receipt would move the
-table's horizon into the future too. Every call of the other callers would then look older than the horizon, so the
-actor would reject any retry without a receipt.
+- A first attempt that was sent at 09:00 runs. If a retry of that call had been applied, ``retries`` would still have
+  the entry.
+- A first attempt that was sent at 08:00 or earlier is rejected. A retry may have been applied, and both tables may have
+  dropped their entries for it.
+
+A caller whose clock is ahead could harm other callers, because a receipt in ``slots`` gets its time from its caller's
+clock. Suppose that it is 10:00, but one caller's clock shows 11:00. Without a precaution, that caller's receipt would
+have the time 11:00, and dropping the receipt would move the horizon to 11:00.
+
+For the next hour, every call of the other callers would then look older than the horizon. So the actor would reject
+each retry for which it has no receipt, even if the call was never applied.
 
 To prevent that harm, the actor caps a receipt's time at the current time on its own clock. It also records by how much
 the caller's clock is ahead (the caller's *lead*). When that caller retries a call, the actor subtracts the lead from

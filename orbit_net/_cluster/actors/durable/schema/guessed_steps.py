@@ -5,34 +5,36 @@ of one version to the next. For that purpose the store keeps a *schema history* 
 schemas and upgrade steps. :mod:`.upgrade_steps` compares the class with that history.
 
 A history written by the older orbit_net release 0.4.0 contains only schemas, and no upgrade steps. A node that reads
-such a history has to guess the upgrade steps, and guesses at most one. If schema version N was the first to have a
-hook, the hook probably converted schema version N - 1 to N. :func:`is_suggested` decides from the schemas whether to
-make that guess.
+such a history has to guess the upgrade steps, and guesses at most one. The guess is possible because each schema shows
+whether the class had an ``upgrade_state`` hook.
 
-For example, suppose that schema version 1 had no hook and version 2 had one, both under orbit_net 0.4.0. A later class
-that has no hook has then probably lost the conversion from version 1 to version 2.
+Suppose that the class had no hook in version 1, and first had one in version 2. The hook was then probably added to
+convert version 1 to version 2. If a later version of the class has no hook, it has probably lost that upgrade step.
+:func:`is_suggested` decides from the schemas whether to make such a guess.
 
 A guessed upgrade step may not exist, because a class can have a hook that converts nothing. So the node *probes* the
 hook: it calls the hook on a dummy state, and observes which fields the hook uses. The dummy state has placeholder
 objects instead of values. If the probe does not show the guessed upgrade step, the node normally discards the guess and
 logs a warning.
 
-There are three exceptions, in which a step that the probe does not show may once have existed and been deleted since.
-The node then keeps the guess, and rejects the records that would need the upgrade step:
+In three cases, the node keeps the guess even though the probe does not show the step, because an earlier hook may have
+had it. The node then rejects the records that would need the step. These are the cases:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
-- The class's version is higher than in the previous deployment, and the hook does not touch the state at all when
-  probed for the guessed step. So the current hook certainly lacks the step. But the hook may have been rewritten for
-  the new version, and the old hook may have had the step.
+- The hook may just have been rewritten without the step. Suppose that the guessed step converts version 1 to 2, and
+  that this deployment raises the class from version 2 to a new version 3. When probed with a state of version 1, the
+  hook does not touch the state at all. That result shows only that version 3 lacks the step, which version 2 may have
+  had.
 
 A history may also contain a guess that is not labelled as one. orbit_net 0.5.0 makes the same guess when a history has
 no upgrade steps, but records it as if a probe had shown the step.
 
-So a node with a later orbit_net checks whether a step recorded by 0.5.0 could be a guess. Release 0.5.0 guesses only
-one step: the conversion into the first schema version that had a hook. It makes that guess only if the history also has
-a later schema version. If a recorded step fits this description and the node's own probe does not show it, the node may
-discard it as a wrong guess.
+So a node newer than 0.5.0 checks whether a recorded step could be such a guess. Release 0.5.0 guesses only the step
+that leads to the class's first version with a hook. For example, if the class first had a hook in version 2, only the
+step from version 1 to 2 can be a guess. Even that step can be a guess only if the history also has version 3 or later.
+
+If a step could be a guess, and the node's own probe does not show it, the node may discard the step.
 """
 
 from __future__ import annotations

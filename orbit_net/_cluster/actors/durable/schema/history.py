@@ -18,9 +18,9 @@ known which fields the step converts, the list is ``["state"]``, which stands fo
 - It has seen ``upgrade_state`` perform the upgrade step.
 - It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
 
-The two cases look the same in the record, but only a guessed step may be discarded. So when a release after 0.5.0 first
-reads a ``["state"]`` item, it checks whether the step seems to be a wrong guess. For that check, the node calls
-``upgrade_state`` with placeholder values, and also compares the recorded schemas.
+The two cases look the same in the record, yet a wrong guess should be discarded and an observed step must be kept. So a
+node newer than 0.5.0 checks such a ``["state"]`` item, to see whether its step seems to be a wrong guess. For that
+check, the node calls ``upgrade_state`` with placeholder values, and also compares the recorded schemas.
 
 If the node keeps the step, it adds the mark ``"certain":true`` to the item. The mark thus means that the step was seen,
 or that it was guessed and has passed the check. A marked step is never discarded as a wrong guess, so this check runs

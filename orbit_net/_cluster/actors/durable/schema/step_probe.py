@@ -32,10 +32,12 @@ The upgrade step                              ``paths``                        `
 ``raise ValueError``                          ``state``, which means unknown   no
 ============================================= ================================ ============================
 
-A placeholder ends a probe by raising an exception when the hook needs its real value. But a placeholder may outlive its
-probe, for example if the hook logs it and another thread formats the log record. So a placeholder raises the exception
-only during its own probe, and only in that probe's thread. Anywhere else it is *inert*: it acts as an empty mapping,
-and prints as the path of its field.
+When the hook uses a placeholder as a real value, the placeholder raises an exception, which ends the probe. That
+exception must not reach unrelated code. Suppose that the hook logs a placeholder, and another thread formats the log
+record after the probe has ended. An exception from the placeholder would then disrupt the logging thread.
+
+So a placeholder raises the exception only during its own probe, and only in that probe's thread. Anywhere else it is
+*inert*: it acts as an empty mapping, and prints as the path of its field.
 
 The probe is a heuristic, and is not to be extended. A class that needs certainty sets ``strict_upgrades``.
 """

@@ -17,11 +17,12 @@ its default value. The other is removing a stored field that the class no longer
 Every later version of the class must still convert the recorded fields. If a class no longer converts one, it has a
 *gap*, and the node does not read a record that needs the missing conversion.
 
-A class's version number can go up without any conversion, so a version without an upgrade step is not necessarily an
-error. A node therefore normally requires only those upgrade steps that the schema history records.
+A node does not require an upgrade step for every version, because a class's version number can go up without any
+conversion. For example, version 2 may only add a field with a default, so a state of version 1 needs no step. Unless
+the class sets ``strict_upgrades``, the node requires only those upgrade steps that the schema history records.
 
-There is one exception: a class that sets ``strict_upgrades`` must have an upgrade step whenever its version number goes
-up. The setting is not retroactive, so a step that was optional in an earlier deployment stays optional.
+A class that sets ``strict_upgrades`` must have an upgrade step whenever its version number goes up. The setting is not
+retroactive, so a step that was optional in an earlier deployment stays optional.
 
 For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
 
@@ -31,8 +32,9 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
         data = {name: value for name, value in data.items() if value is not None}
 
 - A node starts with version 2 of the class. It probes upgrade step 1 (from version 1 to 2) by calling the hook with
-  placeholders instead of values. A placeholder reports its use by raising an exception, so the division reveals that
-  the step converts ``state.balance``. The schema history records this conversion.
+  placeholders instead of values. When the hook divides ``data["balance"]`` by 100, the placeholder raises an exception
+  that names this field. The schema history therefore records that step 1 converts the field, under the path
+  ``state.balance``.
 - A node starts with version 3, and probes upgrade step 2, which drops the values that are None. The probe passes
   placeholder objects instead of values, so nothing is dropped. Upgrade step 2 is therefore recorded as converting
   nothing. It still runs on every record of version 1 or 2.

@@ -4,8 +4,9 @@ Deadlocks are prevented by a variant of wait-die. In plain wait-die, a transacti
 lock holder, and aborts immediately if the holder is older. In this variant, the transaction waits for a limited time in
 both cases, and aborts if it still lacks the lock:
 
-- If the holder is younger, the transaction waits for up to 1 s. The limit is needed because wait-die orders only
-  transactions, and a deadlock may also involve a turn outside any transaction.
+- If the holder is younger, the transaction waits for up to 1 s. The limit is needed because wait-die prevents only
+  those deadlocks that consist entirely of transactions. A deadlock may also involve an ordinary actor call, which runs
+  outside any transaction.
 - If the holder is older, the transaction waits only about 10 ms.
 
 After an abort, the actor that started the transaction (its *root*) ends its turn. If the caller's deadline leaves

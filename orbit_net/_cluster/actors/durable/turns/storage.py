@@ -3,9 +3,12 @@
 When an actor is activated, a commit of an earlier activation or of a transaction may still be on its way to the store.
 Such a late commit would make the cached record stale.
 
-Once this activation has written the record, the store rejects late commits. Until then, the activation rereads the
-record after each call arrives, before that call's turn runs. That read includes every commit that had finished before
-the call was made, so the call cannot miss an earlier change. One read can serve several queued calls.
+Once this activation has written the record, the store rejects late commits. Until then, a call runs only after a fresh
+read of the record, so that the call cannot miss an earlier change.
+
+A read is fresh for a call if it started after the call arrived. Suppose that calls 1 and 2 are queued when a read
+starts, and call 3 arrives during the read. Calls 1 and 2 share that read, which includes every commit that had finished
+before they were made. Call 3 needs another read.
 
 The cache becomes *trusted* once this activation has written the record, and turns then run without a read. That is safe
 because the write changes the record's version, so any late commit fails its version check. The trust ends when another
