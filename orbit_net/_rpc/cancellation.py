@@ -55,9 +55,12 @@ the task next runs.
 Of the two cancel scopes around the handler, ``outer`` is cancelled with the call, and ``inner`` can shield the handler
 from ``outer``. In the state *pending*, that shield is off, with one exception.
 
-The shield is needed if one of the handler's own scopes, such as a timeout, is cancelled just before the call is. The
-handler's scope should still catch its own CancelledError. But anyio prevents that while the scope can see that
-``outer`` is cancelled too. So in this case the shield is on from the handler's resumption until its next await.
+Suppose that the handler awaits inside ``anyio.move_on_after(1)``. That timeout expires, and the call is cancelled just
+afterwards, before the handler has woken up. The timeout's scope should still catch its own CancelledError. But an anyio
+scope does not catch that exception if an enclosing scope, here ``outer``, is cancelled too.
+
+So if one of the handler's own scopes is cancelled just before the call is, ``inner`` briefly becomes a shield, which
+hides ``outer``. The shield is on from the moment the handler wakes up until the handler's next await.
 
 The transitions between the states are:
 

@@ -16,11 +16,11 @@ The idea
 A channel without overrides leaves connecting to the native (orbit_net) channel. With an override, the program's
 ``__connect__`` runs in two places, so that no request is ever sent on a connection that the override has not accepted:
 
-- An interceptor runs it before each call. As in grpclib, ``__connect__`` runs in the caller's context, and any
-  exception goes to the caller. If ``__connect__`` opens a new connection, the adapter holds that connection in reserve.
-  The native channel takes it when it next needs a connection.
-- The native channel's connector can run it too. The connector is that channel's only source of connections, and
-  normally just takes the reserved connection. It runs ``__connect__`` itself in two cases:
+- An interceptor runs ``__connect__`` before each call. As in grpclib, ``__connect__`` runs in the caller's context, and
+  any exception goes to the caller. If ``__connect__`` opens a new connection, the adapter holds that connection in
+  reserve. The native channel takes the reserved connection when it next needs one.
+- The native channel's connector can run ``__connect__`` too. The connector is that channel's only source of
+  connections, and normally just takes the reserved connection. It runs ``__connect__`` itself in two cases:
 
   - No connection is in reserve.
   - A connection is in reserve, but ``__connect__`` has not accepted it for every call that is being opened. For

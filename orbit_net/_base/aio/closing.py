@@ -14,8 +14,9 @@ So a descendant waits for the close, as an unrelated task would. If that causes 
 
 - Some operations have a timeout of their own, after which they stop waiting for the work. That is true of draining a
   server or an ``OrbitNode``, and of any close that has a grace period.
-- An ``ActorServer`` or an ``ActorNode`` closes and drains without a timeout, so the descendant limits its own wait. A
-  descendant of one of their actors stops waiting after 30 s, and logs a warning.
+- ``ActorServer`` and ``ActorNode`` have no timeout for closing or draining, so the descendant limits its own wait.
+  Suppose that an actor starts a task that closes the node, and then awaits that task. The task stops waiting for the
+  close after 30 s, and logs a warning.
 - In all other cases, the descendant stops waiting after 10 s (``Caller.grace``), and logs the same warning.
 """
 

@@ -3,12 +3,14 @@
 A peer's text may be as long as a message. Escaping all of it would multiply its size and take seconds, so the text is
 cut first.
 
-Code that writes an error or a log line normally need not cut anything, because text is cut and escaped where it leaves
-the library: in the log filter, in a call's trailers, in a span's description and in ``str()`` of an ``OrbitError``. The
-status message of an ``RpcError`` is escaped, but not cut.
+Code that writes an error or a log line can normally include a peer's text as it is. The library cuts and escapes the
+text later: in the log filter, in a call's trailers, in a span's description and in ``str()`` of an ``OrbitError``.
 
-There is one exception: code that formats a peer's value with ``repr``. Even ``{value!r:.80}`` escapes the whole value
-first, and cuts it only afterwards. Use :func:`quoted` or ``validation.shown`` instead.
+There are two exceptions:
+
+- ``str()`` of an ``RpcError`` escapes the status message, but does not cut it.
+- Formatting a peer's value with ``repr`` escapes the whole value before anything is cut, even with ``{value!r:.80}``.
+  Use :func:`quoted` or ``validation.shown`` instead.
 """
 
 from __future__ import annotations

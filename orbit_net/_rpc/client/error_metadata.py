@@ -1,12 +1,15 @@
 """The metadata of a Connect error.
 
-Connect's servers send an error's metadata as plain headers, which look the same as the headers that a gateway adds.
-This module presents the metadata as a mapping of the response's headers and trailers. It cannot distinguish the error's
-headers from a gateway's, so a lookup finds any header, but iteration lists none:
+Connect's servers send an error's metadata as plain headers. Suppose that a server sends ``retry-hint`` with an error,
+and a gateway adds ``set-cookie`` to the response. The client receives two headers, and cannot determine which of them
+belongs to the error.
 
-- A lookup by name searches the headers as well as the trailers, since a program that knows the name wants that value.
-- Iteration covers only the trailers, so that a program that forwards or logs all metadata does not get a gateway's
-  headers.
+This module presents the metadata as a mapping in which lookup and iteration differ:
+
+- A lookup by name, such as ``metadata["retry-hint"]``, searches the response's headers as well as its trailers. A
+  program that knows the name wants that value.
+- Iteration lists only the trailers, and skips all headers. So a program that forwards or logs all metadata does not
+  pass on the gateway's ``set-cookie``.
 """
 
 from __future__ import annotations

@@ -22,9 +22,10 @@ send the next PING, so the count never builds up.
 
 The estimated BDP is divided among the streams that have received data during a probe. It is applied in three ways:
 
-- A stream's window grows if its reader runs out of data (``_on_starved``). A reader has *run out* when it has consumed
-  bulk data that arrived during the current probe, and already waits for more. The window, and not the reader, is then
-  what slows the stream down. A slow reader's window does not grow in this way.
+- A stream's window grows if its reader runs out of data (``_on_starved``). With the default window, suppose that 64 KiB
+  or more have arrived on a stream during the current probe. If the reader has consumed that data and is waiting for
+  more, then the window is what slows the stream down. A slow reader still has unread data, so its window does not grow
+  in this way.
 - When a reader waits for a large message, the peer gets the flow-control credit for that message in parts (``_pace``).
   With all the credit, the peer would send the message in one burst. That burst would queue up at the slowest hop of the
   network, and delay other calls.
@@ -36,9 +37,9 @@ The last two apply only to a link whose round trip is at least 5 ms.
 Here is an example of a window that grows. A client reads a stream of small messages over a fast link with a long round
 trip. The stream's window starts at the default of 256 KiB.
 
-Once 32 KiB have arrived, the data counts as bulk data, and the client sends a PING. It estimates the link's BDP from
-the bytes that arrive until the acknowledgement. The reader consumes all 256 KiB of its window and waits for more, so
-the window grows towards that estimated BDP.
+Once 32 KiB have arrived, the data counts as bulk data, and the client sends a PING. The client estimates the link's BDP
+from the bytes that arrive between the PING and its acknowledgement. The reader consumes all 256 KiB of its window and
+waits for more, so the window grows towards that estimated BDP.
 
 Suppose that the reader of a second stream has stopped reading. That reader never waits for data, so its window stays at
 256 KiB.
@@ -46,11 +47,13 @@ Suppose that the reader of a second stream has stopped reading. That reader neve
 A reader may stop at any time, and we must then buffer as many bytes as its stream has credit for. To bound that memory,
 each connection has two limits:
 
-- The streams' windows may grow beyond the initial window by at most 64 MiB in total (``_MAX_GRANTS``). One stream may
-  take at most a quarter of the part that the other streams are not using.
-- The streams' *surplus* is limited too. A stream's surplus is the unread data that exceeds its configured window. It
-  can build up once this module has raised the initial window of all streams. When the surplus of all streams together
-  exceeds 8 MiB (``_MAX_SURPLUS``), the initial window returns to its configured size.
+- Together, the streams' windows may grow by at most 64 MiB beyond the initial window (``_MAX_GRANTS``). One stream may
+  take at most a quarter of what the other streams have left of those 64 MiB. If they have taken 24 MiB, then 40 MiB are
+  left, and the stream may take 10 MiB.
+- A raised initial window is lowered again if too much data stays unread. Suppose that the program has configured
+  256 KiB, and this module has raised the initial window to 1 MiB. A stream whose reader stops can now hold 768 KiB more
+  than the program configured; that excess is the stream's *surplus*. When the total surplus of all streams exceeds
+  8 MiB (``_MAX_SURPLUS``), the initial window returns to 256 KiB.
 
 :mod:`.bdp` provides its estimate in two sizes. The size ``tight`` is just enough to fill the link, and is used when
 several streams share the link. The size ``ample`` is twice as large. It is used for a stream that is alone, since that

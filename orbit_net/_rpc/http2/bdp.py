@@ -6,9 +6,9 @@ shows that too much is in flight.
 
 For example, suppose that the estimate is 600 kB, and the shortest round trip so far is 100 ms.
 
-1. A PING takes 100 ms, so there was no queue, and the link may carry more. Suppose that 600 kB arrived during that
-   PING. To test for more capacity, the estimate becomes a little over twice that amount: 1.3 MB. The doubling repeats
-   for as long as the data arrives faster than in earlier PINGs.
+1. A PING takes 100 ms, and 600 kB arrive meanwhile. There was no queue, so the link might have spare capacity. To test
+   for that capacity, the estimate becomes a little over twice the amount that arrived: 1.3 MB. The estimate doubles
+   again after each PING that meets no queue and measures a rate over 10% above the best so far.
 2. A later PING takes 200 ms, and 2.5 MB arrive meanwhile. Half of that time was spent in a queue, so the link is full
    at this rate of 12.5 MB/s. The estimate becomes the rate times the shortest round trip, plus a little slack: 1.4 MB.
 """

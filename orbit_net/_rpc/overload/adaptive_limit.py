@@ -29,21 +29,23 @@ call. Any latency above the baseline counts as time in the queue.
 3. **Limit.** The first limit aims to halve the latency. The server looks up the last time that calls took about half as
    long as now, and uses the concurrency of that time as the limit. From there the limit is adjusted like any
    :class:`RunningLimit`.
-4. **Verify that the limit helps.** Behind a queue, latency is proportional to concurrency (Little's law). While calls
-   remain slow, the limit keeps falling. Once it is down to a quarter of the peak concurrency, latency should be a
-   quarter of its peak too. A backlog may still be draining, so the check passes if latency has at least halved.
+4. **Verify that the limit helps.** If calls wait in a queue at the backend, latency is proportional to concurrency
+   (Little's law). Suppose that latency peaked at 0.8 s with 80 running calls. While calls remain slow, the limit keeps
+   falling. At 20 calls, a quarter of the peak, latency should be down to 0.2 s.
 
-   If latency has not even halved by then, the backend itself has become slow. The limit ends, and the current latency
-   is the new baseline.
+   A backlog may still be draining, so the check requires only that latency has halved, here to 0.4 s. If latency is
+   still higher than that, the backend itself has become slow. The limit then ends, and the current latency is the new
+   baseline.
 5. **Try again.** Calls may keep timing out after step 4 has ended the limit. Once that has lasted for four timeouts
    (4 s if the timeout is 1 s), the server tries a limit again. The server does so only for a method that a limit has
    helped before.
 
-Step 5 lets the server recover after the backend has hung. During the hang, step 4 ends the limit, and a long queue
-builds up at the backend. When the backend recovers, that queue still makes every call late.
+Trying again (step 5) lets the server recover after the backend has hung. Suppose that calls have a timeout of 1 s, and
+the backend hangs for a minute. A limit does not help during the hang, so the server ends the limit (step 4), and a long
+queue builds up at the backend. After the hang, that queue keeps making calls time out, until a new limit lets it drain.
 
-Calls are thus late both before and after the recovery. Step 1 reacts only to a rise in latency, so without step 5 no
-new limit would ever start.
+The server normally starts a limit only when it sees latency rise (step 1). But here calls time out after 1 s both
+during the hang and after it, so there is no rise to see. Without step 5, no new limit would ever start.
 
 An example
 ----------

@@ -41,13 +41,14 @@ If the prediction is right, the wait costs little: the call would have waited fo
 If the prediction is wrong, five safeguards limit the harm:
 
 - Only calls of the same method wait, and spacing rejects none of them.
-- The predicted cost covers only a call's first stretch of computation after an await. So a method that computes for a
-  long time, but yields regularly, books only the time until that stretch ends with a yield.
+- The predicted cost covers only a call's first stretch of computation after an await. Suppose that a method computes
+  for 1 s in all, but yields to the event loop every 5 ms. Each call then books only 5 ms, and so delays the next call
+  very little.
 - The prediction leaves out the most expensive of the recent calls, so one unusually slow call does not space the
   others.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
-- Spacing soon stops delaying calls that only wait, such as long polls, or calls to a backend that has stopped
-  responding.
+- Spacing soon stops delaying a method whose calls stay in an await instead of computing. Examples are long polls, and
+  calls to a backend that has stopped responding.
 
   For that purpose, spacing has an end time, at which all waiting calls may start. The end time is initially 0.25 s
   ahead, and is never further ahead than that. When a call resumes and computes, the end time is postponed by twice the

@@ -36,9 +36,9 @@ that arrives meanwhile is answered between two calls.
 The cost
 --------
 
-The queue lets other tasks run between waiting calls, and does not always start the oldest call first. So some calls
-finish later than they would without the queue. To bound that delay, the queue guarantees waiting work a minimum share
-of the loop's time, in two ways:
+The queue lets other tasks run between queued calls, and does not always start the oldest call first. So some calls
+finish later than they would without the queue. Two rules bound that delay, by reserving a minimum share of the loop's
+time for queued work:
 
 - Queued work gets two thirds of the loop's time when other tasks are busy too.
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.

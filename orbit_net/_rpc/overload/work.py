@@ -14,10 +14,12 @@ The idea
 
 - The duration of the first step is subtracted from the *allowance* of :mod:`.start_queue`. That allowance is the budget
   of loop time for the first steps of all calls.
-- After an await, the first step that runs for more than 0.5 ms gives :mod:`.spacing` the cost of the method.
-- After an await, a step may have to wait for the busy loop. The call's ``lag`` is the sum of these waits, counted only
-  for steps that run for more than 0.5 ms. If lag makes calls miss their deadlines, the server starts to limit how many
-  calls run concurrently (:class:`RunningLimit`).
+- A later step counts as *computing* if it runs for more than 0.5 ms. The duration of the call's first computing step is
+  reported to :mod:`.spacing`, which uses it as a sample of the method's cost.
+- A computing step may have had to wait for the busy loop before it could run. The call's ``lag`` is the sum of these
+  waits. Waits before shorter steps are left out, because a handler that only polls is not what keeps the loop busy. If
+  lag makes calls miss their deadlines, the server starts to limit how many calls run concurrently
+  (:class:`RunningLimit`).
 
 The start queue normally delays only the first step (``docs/internals/overload.md`` lists the exceptions). Later steps
 run when the event loop schedules them. Delaying later steps would change which of a handler's own timeouts fire, and

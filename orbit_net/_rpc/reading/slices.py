@@ -1,8 +1,10 @@
 """Runs a decoder with a limit on its work, so that it does not hold the event loop for long.
 
-There are two ways to do that. On the event loop's thread, the decoder runs once, and is stopped at the limit. In a
-thread of its own, the decoder is only paused at the limit, and continues later. In that thread, each stretch of
-decoding up to the next pause is a *slice*.
+The decoder can run in either of two places:
+
+- On the event loop's thread. If the decoder reaches the limit there, it is aborted, and its work so far is lost.
+- In a thread of its own. There the decoder pauses each time it reaches the limit, and continues later. Each stretch of
+  decoding up to the next pause is a *slice*, and takes about 4 ms.
 
 The decoders are plain recursive functions, which cannot yield. A thread gives a decoder a stack that can be suspended.
 The thread does not run in parallel with the event loop, though. The loop's thread blocks while the decoder does one

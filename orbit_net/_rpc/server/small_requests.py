@@ -3,8 +3,11 @@
 Those methods are health checks, reflection and the handshake between nodes.
 
 These methods bypass the usual overload control, so this module also keeps a flood of calls to them from monopolising
-the event loop. While the loop is busy, such a call is queued with other received input if its connection has more than
-four open calls. A health prober has only one call open at a time, and so does not wait.
+the event loop. Suppose that one connection opens 100 health checks while the loop is busy. Those calls wait in the fair
+queue, which shares the loop's time among connections, so the flood delays mostly its own calls.
+
+A call waits in that queue only if its connection has more than four open calls. A health prober has only one call open
+at a time, and so does not wait.
 """
 
 from __future__ import annotations

@@ -3,9 +3,12 @@
 CPython runs a garbage collection in whichever thread allocates the object that crosses a threshold. That is usually the
 event loop's thread, which allocates most objects.
 
-A collection runs finalizers, and in the loop's thread a finalizer delays all calls. It can also deadlock: it may need a
-lock whose owner is a thread that is waiting in the blocking API. So when a collection is nearly due, a caller of the
-blocking API triggers the collection in its own thread.
+A collection runs finalizers, and in the loop's thread a finalizer delays all calls. A finalizer can also deadlock
+there. Suppose that a thread holds a lock while it waits for a call of the blocking API. If a finalizer in the loop's
+thread needs that lock, the loop stops, and the call never finishes.
+
+So when a collection is nearly due, a caller of the blocking API triggers the collection in its own thread, before the
+loop's thread can.
 """
 
 from __future__ import annotations

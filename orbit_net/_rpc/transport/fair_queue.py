@@ -26,8 +26,8 @@ happens to a later piece depends on when it comes:
 Two exceptions keep light input from waiting, even after the window:
 
 - Pieces of up to 512 bytes still run during the next 40 ms (``_GRACE``).
-- Larger or later pieces still run until their sizes add up to about 4 KiB (``_SPARE``). This exception has no time
-  limit, and each new window renews the 4 KiB.
+- Pieces above 512 bytes, and any pieces after those 40 ms, still run until their sizes add up to about 4 KiB
+  (``_SPARE``). This exception has no time limit, and each new window renews the 4 KiB.
 
 The queue itself costs little. A loop with short passes runs one extra callback per window, and an idle loop runs none.
 No piece waits for a timer, so input is processed even if the clock is frozen.

@@ -7,11 +7,12 @@ the writer task sends the rest.
 Frames are written inline in two cases:
 
 - The connection has at most two open streams, and has read something since its last write. With so few streams there is
-  little to batch, and writing inline saves waking the writer task. Only one such write is allowed per read, so that the
-  task still batches a burst of messages.
+  little to batch, and writing inline saves waking the writer task. Suppose that a handler reads one request, and then
+  sends a burst of 10 messages. Only the first write follows a read and is inline, so the writer task still batches the
+  rest of the burst.
 - The connection is busy, and the writer task has been woken but has not run yet. The frames are then written inline
-  once half of the open streams, or 32 streams if that is fewer, have frames queued. So the peer can start on those
-  frames before the rest of the batch is ready.
+  once enough streams have frames queued. The threshold is half of the open streams, but at least 2 and at most 32. With
+  20 open streams, the peer can thus start on the frames of 10 streams before the rest of the batch is ready.
 """
 
 from __future__ import annotations

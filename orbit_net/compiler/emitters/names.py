@@ -1,12 +1,12 @@
 """Allocates collision-free names and imports within a Python module that is generated from ``.proto`` files.
 
-A message may be called ``Status`` and an RPC may be called ``float``, although the generated code needs those names
-too. To resolve such a conflict, names are assigned in three groups, in the order below. The module defines the names of
-the first group, and imports those of the other two. If an import's name is already taken, it gets an alias.
+A ``.proto`` file may name a message ``Status`` or an RPC ``float``, although the generated code needs those names too.
+In such a conflict, whichever comes first in this list keeps the name, and the other is imported under an alias:
 
-1. The module's own classes and their methods. Method names are included because they shadow other names within their
-   class. For example, a method named ``float`` would hide the type ``float`` in that class's annotations.
-2. The message classes.
+1. The classes and methods that the module itself defines. Method names are included because they shadow other names
+   within their class. For example, a method named ``float`` would hide the type ``float`` in that class's annotations.
+   So the module imports that type as ``_float``.
+2. The message classes, which the module imports.
 3. The imports and builtins that the generated code itself needs.
 
 So stubs and messages keep the names that their users expect.

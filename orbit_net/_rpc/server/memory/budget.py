@@ -52,9 +52,9 @@ each group, it starts with the connection whose requests hold the least memory. 
 1. The message fits the budget, because memory was freed.
 2. The other requests of the message's connection hold at most 1/32 of the budget, and the *reserve* is not used up. The
    reserve is an extra half of the budget, kept for this rule so that one greedy client does not delay the others.
-3. The message would be the only one *in progress*, that is, admitted but not yet given to its handler. So this rule
-   admits one message at a time. To keep a slow sender from blocking the others, a message no longer counts if it is
-   still arriving one second after its admission.
+3. No other message is *in progress*, that is, admitted by any rule but not yet given to its handler. So this rule
+   admits one message at a time. A message that is still arriving one second after its admission no longer counts as in
+   progress, so a slow sender cannot block the others.
 
 Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
 
