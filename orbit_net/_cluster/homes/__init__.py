@@ -11,7 +11,8 @@ the homes of all shards and exchanges them with the other nodes, so tracking the
 
 The log ID protects against a lost disk. A node that has lost its disk starts with an empty vote log, and must not
 mistake that log for the real state. So before a node votes on an actor's behalf, it looks up the home of the actor's
-shard, and votes only if that home has the ID of its current vote log. The empty log has a new ID, and fails this check.
+shard. It votes only if the log ID in that home matches the ID of the node's current vote log. The empty log has a new
+ID, and fails this check.
 
 A cluster has no shards until a program first registers a transaction participant on one of its nodes. The nodes then
 agree on the list of shards, and store it. This step is called *founding*.

@@ -2,12 +2,12 @@
 
 Each node stores a *record*: the map from each shard to its home.
 
-*Creating the first record.* A node that has no record yet looks for one on the other nodes, and adopts it. As long as
-the node has found none, it proposes a record of its own. The proposal has one shard for each node that is listed under
-``[peers]`` in the proposing node's configuration.
+*Creating the first record.* A node that has no record yet queries the other nodes for theirs. If it finds a record, it
+adopts that record. Until then, it proposes a record of its own. The proposal has one shard for each node that is listed
+under ``[peers]`` in the proposing node's configuration.
 
-The proposal becomes the record once all peers have made the same proposal. A majority is not enough: the one node that
-is down may already have a record, and the majority would then create a second, conflicting record.
+The proposal becomes the record once all peers have made the same proposal. A majority is not enough: a node that is
+down may already have a record, and the majority would then create a second, conflicting record.
 
 *Moving a shard.* Only the node that takes a shard over changes the shard's entry in the record. That node first
 receives the shard's state. It then enters itself as the home, and gives the entry a higher version. Nodes merge their

@@ -6,8 +6,8 @@ would therefore host no actors.
 To even out the load, each node reacts when a peer joins: it deactivates the actors that rendezvous hashing assigns to
 that peer. The next call of each such actor activates it on the peer.
 
-A node hands actors to a peer only once for each registration of that peer in the directory, so actors cannot move back
-and forth. If the peer is unreachable or keeps crashing, the handover waits until the peer has recovered.
+A node hands actors to a peer only once each time that peer registers in the directory, so actors cannot move back and
+forth. If the peer is unreachable or keeps crashing, the handover waits until the peer has recovered.
 
 Some durable actors are not moved, such as re-entrant ones and those with a hook for activation or deactivation: see
 ``Activation.can_move``.

@@ -8,7 +8,8 @@ The store uses these keys::
     <prefix>/<namespace>:state/due/<time>/<ID>   empty: an entry of the reminder index
 
 ``<ID>`` identifies an actor, and ``<token>`` is the fencing token of its last save. ``<time>`` is when the actor's
-earliest reminder is due, in milliseconds since the epoch. Both numbers are padded with zeros to 19 digits.
+earliest reminder is due, in milliseconds since the epoch. ``<token>`` and ``<time>`` are padded with zeros to 19
+digits.
 
 These keys are outside the prefix of the actor directory, because every node watches that prefix and would be notified
 of every save.
@@ -19,8 +20,8 @@ so that etcd can compare tokens by comparing values as bytes.
 Commits are sent in *batches*: one etcd transaction, with a nested transaction for each commit. Each batch that saves a
 record also puts the batch's random ID into the key ``written``, for two reasons:
 
-- The history of that key shows which batch has created a revision. After a lost response, a node can thus recognise its
-  own writes.
+- The history of that key shows the ID of the batch that created each revision. So after a lost response, a node can
+  determine from the ID whether a write was its own.
 - etcd does not check its storage quota for puts in nested transactions, so saves alone would bypass the quota. The put
   to ``written`` is not nested, and so makes etcd check the quota for the batch.
 """

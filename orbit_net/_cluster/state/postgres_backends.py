@@ -8,8 +8,9 @@ To terminate a backend, the client must find it, but behind a connection pooler 
 ID. So the client marks its backends: each transaction holds a shared advisory lock whose key identifies the client's
 connection. The client can then find a backend by looking up that key in ``pg_locks``.
 
-After closing a connection, the client looks for the backend that still holds that connection's lock. If there is no
-pooler, the lock is also held between transactions, so that idle backends can be found too.
+After closing a connection, the client looks for the backend that still holds that connection's lock. Behind a pooler,
+this search finds only a backend that is inside a transaction. Without a pooler, the connection has its own backend,
+which holds the lock for its whole session. So an idle backend is then found too.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The client of the gRPC stream that batches the two-phase commit messages of many transactions to one node.
 
-Compared with unary calls, the stream saves 35 % of the instructions of a whole transaction. With 64 concurrent
-transactions, the saving rises to 66 %. Both were counted by cachegrind, for a coordinator and two participants with
-logs on disk.
+Compared with unary calls, the stream saves 35 % of the CPU instructions that a whole transaction needs. With 64
+concurrent transactions, the saving rises to 66 %. Both were counted by cachegrind, for a coordinator and two
+participants with logs on disk.
 """
 
 from __future__ import annotations

@@ -10,12 +10,14 @@ A crash can tear an unsynced write in two ways. The write may be truncated. Or s
 since a file's new size can reach the disk before its content. Any other damage counts as corruption.
 
 Records can contain long runs of zeros too, which must not be mistaken for an unwritten sector. So each byte of the
-content is XORed with a one-byte *mask*, which turns only the bytes equal to the mask into zeros. The writer picks as
-the mask the lowest value that never occurs 255 times in a row in the content. For example, if the only long run is 600
-zeros, the mask is 1, and that run is stored as 600 ones.
+content is XORed with a one-byte *mask*, which turns only the bytes equal to the mask into zeros.
 
-The masked content thus never has 255 zeros in a row, so each 512-byte sector of it has at least two non-zero bytes.
-Even if corruption flips one bit, the sector cannot look unwritten.
+The mask must keep each stored run of zeros shorter than half a 512-byte sector. So the writer picks the lowest value
+that never occurs 255 times in a row in the content. For example, if the only long run is 600 zeros, the mask is 1, and
+that run is stored as 600 ones.
+
+The masked content thus has at most 254 zeros in a row. Two such runs and one byte between them cannot fill a 512-byte
+sector, so each sector has at least two non-zero bytes. One flipped bit therefore cannot make a sector look unwritten.
 
 There is one exception. Crafted content can have a long run of each of the 256 byte values, and is then stored unmasked.
 Such a batch is still read correctly. But if it is the last one in its file and is later corrupted, the damage may be

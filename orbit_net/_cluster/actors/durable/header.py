@@ -1,8 +1,10 @@
 """The header that an invocation of an ``Actor`` carries beside its arguments. No I/O.
 
 The header lets the actor recognise a repeated call. If the program repeats a call, the actor recognises it by the
-idempotency key. If the caller's runtime retries a call, the actor recognises it by its slot and sequence number. A
-*slot* carries one call at a time, and the caller's runtime numbers the calls in each slot.
+idempotency key.
+
+The caller's runtime may also retry a call by itself. It sends each call in a *slot*, which carries one call at a time
+and numbers its calls. The actor recognises the runtime's retry by its slot and sequence number.
 
 The header also names the transaction that the call belongs to. Finally, it holds the *tags* of the arguments, which
 record what their JSON does not show, such as an object's class.

@@ -7,11 +7,13 @@ Delaying the start is not enough for a burst of methods that await first and com
 start before the first one computes. They would all resume in the same iteration of the loop, and delay the renewal of
 the node's lease.
 
-So once user code has run for 0.25 s in one iteration, further methods wait for the pacer before they resume.
+So the pacer can also delay a method after an await. Once user code has run for 0.25 s in one iteration, each further
+method must wait for the pacer before it resumes.
 
-This extra wait does not trigger the method's own timeouts. If an await has completed in time, a timeout around that
-await does not fire while the method waits for the pacer. The exception is a timeout around a sleep on trio, which can
-still fire, because trio implements the end of a sleep as a cancellation.
+This extra wait does not trigger the method's own timeouts. Suppose that an awaited operation finishes in time, but the
+pacer then keeps the method from resuming until after the deadline. The timeout around that operation does not fire. The
+exception is a timeout around a sleep on trio, which can still fire, because trio implements the end of a sleep as a
+cancellation.
 """
 
 from __future__ import annotations

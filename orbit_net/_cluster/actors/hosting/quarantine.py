@@ -1,4 +1,7 @@
-"""Temporarily suspends a method that has blocked the event loop for so long that the node lost its lease. No I/O."""
+"""Temporarily rejects calls of a method that has blocked the event loop for so long that the node lost its lease.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The order of one caller's invocations of one actor: they start in the order sent, even while the actor moves.
+"""Ensures that one caller's invocations of one actor start in the order sent, even while the actor moves.
 
 A *caller* is a node or a cluster client, with all its tasks and actors. The ordering adds nothing to the wire protocol,
 so it works with older nodes too. This module only keeps track of the order, and performs no I/O.
@@ -6,9 +6,9 @@ so it works with older nodes too. This module only keeps track of the order, and
 The problem
 -----------
 
-Links, sessions, directory lookups and mailboxes are all FIFO, so invocations that take one path arrive in order. They
-are reordered when there are two paths. Say that an actor moves from A to B while invocations 1 and 2 of the caller C
-are in its mailbox::
+Every stage that an invocation passes through (link to a peer, session, directory lookup, mailbox) is FIFO, so
+invocations that take one path arrive in order. They are reordered when there are two paths. Say that an actor moves
+from A to B while invocations 1 and 2 of the caller C are in its mailbox::
 
     C ──1, 2──▶ A ──1, 2──▶ B      A forwards its mailbox, after a lookup and perhaps a new connection
     C ─────────3──────────▶ B      C has learned of the move from the directory, and 3 arrives first
@@ -24,9 +24,9 @@ Besides a move, two other things reorder invocations:
 The rule
 --------
 
-**An invocation takes the same path as any earlier one that is still unanswered.** Only a response proves that an
-invocation has started, so the path may change only when every invocation on it is answered. The rule applies to the
-caller, and also to each node that forwards invocations.
+**An invocation takes the same path as the caller's earlier, still unanswered invocations of that actor.** Only a
+response proves that an invocation has started, so the path may change only when every invocation on it is answered. The
+rule applies to the caller, and also to each node that forwards invocations.
 
 The *caller* keeps a :class:`Line` for each actor that it is invoking. The line holds the caller's open invocations of
 that actor, in order. Each invocation has a :class:`Place` in that line::
@@ -37,9 +37,9 @@ that actor, in order. Each invocation has a :class:`Place` in that line::
                       ▲                                              │
                       └───────── rejected, or its link broke ────────┘
 
-1. While earlier invocations are sent and unanswered, a new invocation takes their route, even if the directory names
-   another host by now. The old host forwards the new invocation behind the earlier ones. The caller does not hold it
-   back, so a move adds a hop but no waiting.
+1. While earlier invocations still await their responses, a new invocation takes their route, even if the directory
+   names another host by now. The old host forwards the new invocation behind the earlier ones. The caller sends the new
+   invocation immediately, so a move adds a hop but no waiting.
 2. An invocation that cannot be sent waits in the line, and so do all later ones. The task of the oldest waiting
    invocation looks up the route. That task then sends the waiting invocations in order, without an await between them.
    The task stops at the first invocation that is still backing off before a retry.
@@ -76,11 +76,12 @@ Invocations with different ``attempts`` counts get separate trails for two reaso
 
   If A reused the earlier trail, the loop would outlast the stale caches. A trail keeps forwarding to the same node
   while any of its invocations is unanswered (rule 4).
-- Retries must be able to get through. Suppose that a node rejects an invocation whose ``attempts`` count is 0. That
-  invocation's trail then rejects all later invocations with the count 0 (rule 5), which would include the retry. So the
-  caller sends the retry with the count 1, which starts a new trail.
+- Retries must be able to get through. Suppose that a node rejects an invocation whose ``attempts`` is 0. By rule 5,
+  that invocation's trail then rejects every later invocation whose ``attempts`` is 0, which would include the retry. So
+  the caller sets the retry's ``attempts`` to 1, which starts a new trail.
 
-With rules 1 to 5, each hop keeps the order of the hop before it, for any number of moves.
+With rules 1 to 5, each node forwards the invocations in the order in which the previous node sent them, however often
+the actor moves.
 
 The caller tracks the order in a :class:`Line`, and each forwarding node tracks it in a :class:`Trail`. Both objects
 exist only while they have invocations, and for a short time after a rejection. They are separate for each actor, so a
@@ -101,10 +102,10 @@ Calls without a line
 A caller normally queues its invocations of an actor in a :class:`Line`, and a :class:`Place` records each invocation's
 position in that queue.
 
-An invocation of an actor on the caller's own node usually succeeds, and usually is the only invocation of that actor in
-flight. As an optimization, such a lone invocation starts without a line or a place. The two objects are created only if
-a second invocation of the actor starts, or if the first ends with anything but a result. They are then given the state
-that they would have reached if they had existed from the start.
+An invocation of a local actor usually succeeds, and is usually the only one in flight for that actor. As an
+optimization, such a lone invocation starts without a line or a place. The two objects are created only if a second
+invocation of the actor starts, or if the first ends with anything but a result. They are then given the state that they
+would have reached if they had existed from the start.
 
 Leaving a detour
 ----------------
@@ -112,8 +113,9 @@ Leaving a detour
 After an actor has moved, the route through its old host is a detour. But a new invocation takes the route of the
 unanswered ones (rule 1), so a caller that always has an invocation in flight would never leave the detour.
 
-So once a response has shown the move, the caller's :class:`Line` keeps the old route for only 2 s more (``_DETOUR``).
-The line then *pauses*: it holds new invocations until the sent ones are answered, and can then take the new route.
+So once a response shows that the actor has moved, the caller's :class:`Line` keeps the old route for only 2 s more
+(``_DETOUR``). After that, the line *pauses*: it holds back new invocations until all those in flight are answered. The
+held invocations can then take the new route.
 
 The pause also ends detours further along the route. Suppose that the caller sends through a gateway node G, which
 forwards to the actor's old host. G keeps forwarding there as long as any invocation that it has forwarded is unanswered
@@ -129,15 +131,15 @@ When a host fails
 -----------------
 
 A new invocation normally takes the route of the unanswered ones, but that works only for planned moves. A frozen or
-partitioned host never answers, and its invocations stay open for seconds after the actor has a new host.
+partitioned host never answers, so the invocations sent to it stay open for seconds after the actor has a new host. New
+invocations would follow them to the failed host.
 
-So on evidence of a failure, the open invocations become *overdue*: later ones neither follow them nor wait for them.
-The evidence depends on the caller:
+So on evidence of a failure, the open invocations become *overdue*: later invocations neither take their route nor wait
+for them. The evidence depends on the caller:
 
-- If the caller is a node, the evidence is that a peer has stopped without draining, for example because the peer's
-  lease has ended. The node marks its own invocations to that peer as overdue. It also drops its trails to that peer,
-  which are its records of the invocations that it has forwarded there. Otherwise it would forward later invocations to
-  the failed peer too.
+- If the caller is a node, it acts when it learns that a peer has stopped without draining. For example, it may see the
+  peer's lease end. The node marks its own invocations to that peer as overdue. It also discards its records of the
+  invocations that it has forwarded there (its trails), so that later invocations do not follow them.
 
   The node may also hold invocations of other callers that it has not yet forwarded to that peer. It rejects those with
   a text that ends in ``UNDRAINED``. A caller that receives this text marks its own invocations of the actor as overdue
@@ -147,8 +149,9 @@ The evidence depends on the caller:
   no result arrives from that gateway in the next 0.2 s, the invocations sent to it become overdue. The client applies
   this rule only while some other gateway responds.
 
-A different problem arises when the actor's node is killed. Connections to that node are refused, but the directory
-names it as the actor's host until its lease ends. Meanwhile the caller retries each invocation with a growing backoff.
+A killed node causes a different problem: long backoffs can delay the invocations of its actors. Connections to that
+node are refused, but the directory names it as an actor's host until its lease ends. Meanwhile the caller retries each
+invocation with a growing backoff.
 
 The oldest invocation has failed most often, so it has the longest backoff. Because invocations are sent in order, that
 backoff would hold up all later invocations of the actor.
@@ -162,19 +165,19 @@ What is not ordered
 These invocations may run out of order:
 
 - Invocations that were sent to a host that has failed. The caller marks them as *overdue*, and sends later invocations
-  without waiting for them. If an overdue invocation is repeated, it runs after the later invocations that have run
-  meanwhile.
-- Calls of re-entrant methods, calls within a transaction, and the runtime's own calls. These calls may run ahead of the
-  actor's mailbox, and do not join the actor's :class:`Line`. An earlier invocation may be waiting for one of these
-  calls, so queueing the call behind it could deadlock.
+  without waiting for them. If the caller retries an overdue invocation, later invocations may already have run.
+- Calls of re-entrant methods, calls within a transaction, and the runtime's own calls. These calls may overtake the
+  calls in the actor's mailbox, and do not join the actor's :class:`Line`. An earlier invocation may be waiting for such
+  a call, so making the call wait for that invocation could deadlock.
 - An invocation that the actor's node rejects for overload. It loses its position in the caller's queue for that actor,
-  for two reasons. The node may have accepted later invocations already. And the overload may affect only one method, so
-  the rejected invocation's backoff must not hold up calls of other methods.
-- An invocation that has run and must run again, after a transaction conflict or because its save was based on a stale
-  record. Its second run comes after the later invocations that have run meanwhile.
+  for two reasons. First, the node may have accepted later invocations already. Second, the overload may affect only one
+  method, and calls of other methods should not wait for this invocation's retry.
+- An invocation that must be repeated, because its transaction had a conflict or its save was based on a stale record.
+  Later invocations may run before the repetition.
 - Invocations that are still unanswered when the caller switches to a new route. Suppose that invocation 1 was sent to
-  node A, and invocation 2 must now go to node B. The caller waits for the response to 1 before it sends 2 (rule 3), but
-  only for a limited time. Once that time has passed, 2 may overtake 1.
+  node A, and that this route has since failed for another invocation. So invocation 2 must take a new route, to node B.
+  The caller waits for the response to 1 before it sends 2 (rule 3), but only for a limited time. Once that time has
+  passed, 2 may overtake 1.
 
   The time is limited because a response may never come. For example, a node may have failed unnoticed. Or an invocation
   may be a long poll, which is ordered only because the caller does not know that its method is re-entrant.

@@ -5,8 +5,8 @@ This codec avoids the objects by reading and writing the bytes directly. It give
 protobuf codec (``tests/cluster/actors/links/test_wire_message.py`` compares the two).
 
 The fast path handles only the canonical layout: each field once, in order, with minimal lengths. It does not handle an
-invocation with one of the fields ``callers``, ``declined`` and ``context``. Every message that it does not handle goes
-to the general codec.
+invocation that sets ``callers``, ``declined`` or ``context``. Every message that it does not handle goes to the general
+codec.
 
 Counted by cachegrind for client and node together, this codec saves these shares of a whole call's CPU instructions:
 

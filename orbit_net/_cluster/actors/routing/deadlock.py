@@ -4,9 +4,11 @@ A chain of nested invocations can deadlock if it invokes an actor that is alread
 rejected when it is sent, unless its method is re-entrant (:mod:`chain`). This module handles separate chains that block
 each other, as when A's method invokes B while B's method invokes A.
 
-In every such cycle, some actor is waiting for an invocation that it has made, while an invocation from another actor is
-queued in its mailbox. A node that hosts an actor in this situation collects the wait-for graph from its peers, and
-looks for a cycle. To break a cycle, a queued invocation is rejected. That invocation has not run, so it may be retried.
+In every such cycle, some actor is waiting for the response to its own invocation. Meanwhile, another actor's invocation
+is queued in its mailbox. A node that hosts an actor in this situation collects the wait-for graph from its peers, and
+looks for a cycle.
+
+To break a cycle, a queued invocation is rejected. That invocation has not run, so it may be retried.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ prevent a second activation:
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other about the same actor, the node that the hash ranks higher for that actor
    activates it.
-2. A node that would be a stand-in queries every peer. A primary needs to query only the peers that may be stand-ins,
-   because no other peer could host its actor. At first, the primary does not know which peers those are, so it queries
-   all of them. Each peer's response also reports whether that peer is a stand-in for any actor.
+2. A node that would be a stand-in queries every peer. A primary also queries every peer at first, but only a stand-in
+   could host the primary's actor. So each response reports whether that peer is a stand-in for any actor, and later
+   queries skip the peers that are not.
 
    Once a peer has reported that it is not a stand-in, the primary stops querying that peer. So a stable cluster soon
    sends no queries.

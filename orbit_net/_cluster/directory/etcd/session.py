@@ -29,15 +29,15 @@ not. After a call was forwarded or has failed, the next lookup reads through Raf
 node B reads that the actor's key is attached to B's lease. That was true at a past revision, and B must know that it is
 still true.
 
-Placing an actor never overwrites a key, so the owner can change only after the key is deleted. The nodes delete the key
-in two ways, and in neither does B act on a stale read:
+What B has read stays true until the key is deleted, because placing an actor never overwrites a key. The nodes delete
+the key in two ways, and in neither does B act on a stale read:
 
-1. B's lease ends, and etcd deletes the key with the lease. A lease ends when it expires or when B revokes it. B keeps a
-   conservative expiry time on its own clock (see ``Incarnation``), and so stops using the lease before it can expire. B
-   also stops using the lease before revoking it, so B never claims an actor under an ended lease.
-2. B releases the actor. etcd's response to the release raises B's floor, the lowest revision that B accepts in a read.
-   If that response was lost, B repeats the release, and does not claim the actor again until a response has arrived. So
-   each read that B accepts afterwards includes the deletion::
+1. B's lease expires or B revokes it, and etcd then deletes the attached key. B keeps a conservative expiry time on its
+   own clock (see ``Incarnation``), and so stops using the lease before it can expire. B also stops using the lease
+   before revoking it, so B never claims an actor under an ended lease.
+2. B releases the actor, which deletes the key. etcd's response raises B's *floor* (the lowest revision that B accepts
+   in a read) to the revision of that deletion. If that response was lost, B repeats the release, and does not claim the
+   actor again until a response has arrived. So each read that B accepts afterwards includes the deletion::
 
        B  releases the actor                 revision 42, which is now B's floor
        A  is assigned the actor, and runs it revision 43
@@ -45,8 +45,8 @@ in two ways, and in neither does B act on a stale read:
        B  reads through Raft                 A's lease: B forwards the call
 
 A stale read is not safe if a third party deletes the actor's key or revokes B's lease. The third party could be an
-operator, or a second process with B's name. B may not see that deletion, and then its floor does not rise to the
-deletion's revision. So B may claim the actor on the basis of a read from before the deletion.
+operator, or a second process with B's name. B might not learn of that deletion, so its floor would stay below the
+deletion's revision. B could then accept an older read, and claim an actor that is no longer assigned to B.
 
 Reading through Raft would not remove this risk, because the deletion can also happen while a slow response is on its
 way.
@@ -55,7 +55,8 @@ Two safeguards limit the harm of such a deletion:
 
 - If B's lease was revoked, B stops its actors as soon as it notices the loss of the lease. This safeguard does not
   cover the deletion of the actor's key alone, which leaves the lease valid.
-- In both cases, B's fencing token is lower than the next owner's, so a store can reject B's writes.
+- Whether B's lease was revoked or only the actor's key was deleted, B's fencing token is lower than the next owner's.
+  So a store can reject B's writes.
 """
 
 from __future__ import annotations

@@ -10,12 +10,12 @@ The check must work even on a node whose copy of the keys lags behind the leader
 stored keys:
 
 - A protected key is recognized by its prefix.
-- A protected lease is recognized by its ID, which comes from a reserved range. The keys attached to the lease would not
-  identify it anyway, because a newly granted lease has no keys.
+- A protected lease is recognized by its ID, which comes from a reserved range. Checking whether protected keys are
+  attached to the lease would not work, because a newly granted lease has no keys yet.
 
 In one case the rules do depend on a stored key. While the protection is being turned on node by node, some nodes still
-have leases with ordinary IDs. Each node registers in the cluster by writing a key that is attached to its lease. So a
-lease is also protected if such a registration key is attached to it.
+have leases with ordinary IDs. Those leases cannot be recognized by their IDs. But each node attaches a registration key
+to its lease, so a lease with such a key is also protected.
 """
 
 from __future__ import annotations

@@ -12,15 +12,15 @@ These invocations are not rejected:
 - An invocation that needs no lookup, because the node has cached the actor's owner. The node forwards it even without a
   lease.
 - An invocation from a sender without a node ID, such as ``orbit-net invoke`` or Orbit-RS. Those senders do not retry,
-  so a rejection would not help them. The node's invocation router does not apply this gate to them.
+  so a rejection would not help them. The node therefore lets their invocations wait for the lookup.
 - An invocation that reaches a node which is shutting down and has revoked its lease. The node forwards it.
 
-A healthy node joins within 1 s of its start, so an invocation that arrives earlier normally waits. If the node has not
-joined 1 s after its start, it rejects the waiting invocations.
+A healthy node joins within 1 s of its start. So during that second, an invocation normally waits for the node to join.
+If the node has not joined by the end of that second, it rejects the waiting invocations.
 
 An invocation waits only if its caller would still have at least 1 s afterwards to retry on another node. Suppose that a
-node starts at 0 s, and an invocation arrives at 0.3 s. If the invocation's deadline is at 2 s or later, it waits. If
-the deadline is earlier, the node rejects the invocation without waiting.
+node starts at 0 s, and an invocation arrives at 0.3 s. The wait can last until 1 s, so the invocation waits only if its
+deadline is at 2 s or later. If the deadline is earlier, the node rejects the invocation without waiting.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ An example
 The nodes A, B and C have a lease of 10 s, and a firewall starts to block connections to C.
 
 1. A and B each fail twice in a row to connect to C. From then on they place new actors on other nodes.
-2. C can still query A and B. Each response reports for how long connections to C have been failing.
+2. C can still query A and B. Each response reports how long that peer's connections to C have been failing.
 3. A and B both report 10 s of failures, so C withdraws. C transfers Raft leadership if it has it, and deactivates the
    actors that A or B can host.
 4. The firewall is repaired, and A and B report success. C takes work again 10 s later.

@@ -1,7 +1,8 @@
 """Runs a node's reachability checks, and acts on their results.
 
 Every node queries each peer periodically. When A queries B, the query tests whether A can reach B, and the response
-reports whether B can reach A. So an unreachable node learns of the fault over connections that it has opened itself.
+reports whether B can reach A. So if no peer can connect to A, A still learns of the fault from the responses to its own
+queries.
 
 Writing these reports to the actor directory instead would not work. The unreachable node may be the Raft leader of the
 directory's store, and then no other node can write to the directory.

@@ -11,9 +11,9 @@ The guard runs a *check* every second, which detects two faults:
 Requests to the store must not rely on an outdated check. So a request waits for a new check if the last check is over
 2 s old, or if any request has failed since the last check.
 
-For example, suppose that the store fails over, and that requests or checks fail meanwhile. A check then runs before the
-first request reaches the new primary. The node's last save is one of that check's witnesses, so the check notices if
-the failover has lost that save.
+For example, suppose that a request or a check fails during a failover of the store. That failure forces a new check
+before any request reaches the new primary. The node's last save is one of that check's witnesses, so the check notices
+if the failover has lost that save.
 """
 
 from __future__ import annotations

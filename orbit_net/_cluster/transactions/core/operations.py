@@ -6,8 +6,8 @@ happened to the state that was passed in:
 
 - If ``apply`` has left it unchanged, None means deletion.
 - If ``apply`` has emptied it, None means deletion too, since no data is left to lose.
-- If ``apply`` has changed it in any other way, the ``return`` is taken to be missing: no program changes a state only
-  to delete it.
+- If ``apply`` has changed it in any other way, None is treated as a forgotten ``return``, and the invocation fails. A
+  program would not modify a state that it means to delete.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ Suppose that this timestamp is 10:00 on Monday, and a retry arrives on Wednesday
 at or before 10:00 on Monday, the actor rejects the retry. The call may have been applied already, and no receipt is
 left to show whether it was.
 
-The store has an index of due reminders, and listing deleted actors there would avoid the scan. That is not done, for
-three reasons:
+The nodes could avoid sweeps by adding each deleted actor to the store's index of due reminders. They do not, for three
+reasons:
 
 - The records of actors that earlier releases have deleted are not in the index.
 - Nodes of those releases would invoke each listed actor whenever they poll the index.
@@ -30,9 +30,9 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor stops using its cached copy of the record before a sweep can change the record. Suppose that an actor
-  deletes its state but stays active, and that its receipts expire at 10:00. A sweep leaves the record alone until
-  10:00. From 09:00, the actor rereads the record from the store before it runs a call.
+- The actor stops using its cached record one hour before its receipts expire. Suppose that an actor deletes its state
+  but stays active, and that its receipts expire at 10:00. A sweep leaves the record alone until 10:00. From 09:00, the
+  actor rereads the record from the store before it runs a call.
 
   The extra hour is a margin, in case the sweeping node's clock is ahead.
 

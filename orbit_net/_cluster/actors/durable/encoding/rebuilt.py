@@ -5,8 +5,8 @@ An object in a union field, such as ``Card | Cash``, is stored with a *tag* that
 ``{name: value for name, value in card.items()}``. The new object has no tag, so a ``Card`` could be read as a ``Cash``.
 
 The tag cannot be restored, because nothing shows which stored object the new one came from. Instead, this module marks
-the new object as rebuilt. The union's converter then rejects a marked object if it might read that object as the wrong
-class.
+the new object as rebuilt. When the state is decoded, a marked object is rejected if it could be mistaken for another
+class of the union.
 """
 
 from __future__ import annotations

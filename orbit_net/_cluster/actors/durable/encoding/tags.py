@@ -4,7 +4,7 @@ For example, the JSON of an object in a ``Card | Cash`` field does not show whic
 the tag ``Card`` or ``Cash``. A tag is one of these strings:
 
 - the class name of a union member;
-- the word ``as`` and a union member's annotation, such as ``as list[int]``, if the member is not a class with fields;
+- for a union member that is not a class with fields, ``as`` followed by its annotation, such as ``as list[int]``;
 - the time zone of a ``time`` or ``datetime``;
 - ``tuple``, for a tuple without an annotation.
 
@@ -12,8 +12,8 @@ In memory, a tagged value is an instance of a subclass of ``dict``, ``list``, ``
 attribute ``tag``. A tuple needs no such subclass, because its Python type already shows that it is a tuple.
 
 In a stored record or an invocation's header, the tags are kept *beside* the value, so a reader that does not know tags
-can ignore them. They form a tree that mirrors the value. For example, the tree ``{".payments": ["Card", null]}`` gives
-the tag ``Card`` to the first of two items in the field ``payments``.
+can ignore them. They form a tree that mirrors the value. In the tree ``{".payments": ["Card", null]}``, the key
+``.payments`` names the field ``payments``. That field's first item has the tag ``Card``, and its second has none.
 
 A value's tree has one of three forms:
 
@@ -21,8 +21,8 @@ A value's tree has one of three forms:
 - The tree is an array if the value is a list that has no tag of its own, but has tags in its items. The array has a
   tree for each item, or null for an item without tags. For example, ``["Card", null]`` describes a list of two items,
   of which only the first has a tag.
-- The tree is an object if the value has tagged fields, or if the value is a list that has both its own tag and tagged
-  items. The object can have three sorts of keys:
+- The tree is an object in two cases: the value has tagged fields, or it is a tagged list whose items also have tags.
+  The object can have three sorts of keys:
 
   - The key ``is`` holds the value's own tag.
   - A key that starts with a dot, such as ``.payments``, holds the tree of that field.

@@ -1,7 +1,7 @@
 """Digests of a call's method and arguments, which show whether an idempotency key is reused for the same call.
 
-A deployment may change a method between a call and its repetition, for example by adding a parameter with a default.
-The digests still identify the two as the same call. This module does no I/O.
+A call and its repetition still count as the same call if a deployment has changed the method in between. For example,
+the deployment may have added a parameter with a default. This module does no I/O.
 """
 
 from __future__ import annotations

@@ -6,8 +6,9 @@ has three tables of receipts: ``keys``, ``slots`` and ``retries``.
 The table ``keys`` recognises the calls that a program repeats. It has a receipt for each idempotency key.
 
 The table ``slots`` recognises the runtime's own retries. A caller sends each call in a *slot*, which carries one call
-at a time, as in NFSv4.1 sessions (RFC 8881 §2.10.6). Each call in a slot has a higher sequence number than the previous
-call, and so shows that the previous call has ended. The actor therefore keeps only the latest receipt of each slot.
+at a time, as in NFSv4.1 sessions (RFC 8881 §2.10.6). Each call in a slot has a higher sequence number than the one
+before. When a higher number arrives, the actor knows that the previous call has ended, so it keeps only the latest
+receipt of each slot.
 
 Old receipts are dropped, so a missing receipt does not prove that a call is new. Each table therefore keeps a
 *horizon*: the time of the latest receipt that it has dropped. When a retry finds no receipt, the actor compares the
@@ -19,26 +20,24 @@ time of the call's first attempt with the horizon of ``slots``:
 A *first* attempt is not rejected merely because its time is before the horizon of ``slots``. The attempt's time comes
 from the caller's clock, so a slow clock can make even a new call look older than the horizon.
 
-The table ``retries`` covers the rare case in which a first attempt is a duplicate. Suppose that the first attempt is
-delayed, and its retry arrives earlier and is applied. The actor records the call's slot and sequence number in
-``retries``, which keeps its entries much longer than ``slots`` does. So the actor recognises the late first attempt
-even after ``slots`` has dropped the receipt.
+The table ``retries`` covers the rare case in which a retry overtakes the first attempt. When the actor applies the
+retry, it records the call's slot and sequence number in ``retries``, which keeps its entries much longer than ``slots``
+does. So the actor recognises the late first attempt as a duplicate even after ``slots`` has dropped the receipt.
 
-``retries`` also drops old entries, so a first attempt can be a duplicate even if ``retries`` has no entry for its slot.
-The actor then checks whether both tables may have dropped the call. It uses each table's horizon, the time of the
-latest entry that the table has dropped. Suppose that the horizon of ``slots`` is 10:00, and the horizon of ``retries``
-is 08:00:
+``retries`` also drops old entries, so a missing entry does not prove that a first attempt is new. If the entry is
+missing, the actor compares the attempt's time with each table's horizon, the time of the latest entry that the table
+has dropped. Suppose that the horizon of ``slots`` is 10:00, and the horizon of ``retries`` is 08:00:
 
-- A first attempt that was sent at 09:00 runs. If a retry of that call had been applied, ``retries`` would still have
-  the entry.
-- A first attempt that was sent at 08:00 or earlier is rejected. A retry may have been applied, and both tables may have
-  dropped their entries for it.
+- A first attempt from 09:00 is allowed to run. That time is after the horizon of ``retries``, so an applied retry would
+  still have an entry in that table, and there is none.
+- A first attempt from 08:00 or earlier is rejected, because it could be a duplicate. A retry of that call may already
+  have been applied, and both tables may since have dropped their entries for the call.
 
-A caller whose clock is ahead could harm other callers, because a receipt in ``slots`` gets its time from its caller's
-clock. Suppose that it is 10:00, but one caller's clock shows 11:00. Without a precaution, that caller's receipt would
-have the time 11:00, and dropping the receipt would move the horizon to 11:00.
+A caller whose clock is ahead could make the actor reject other callers' retries. The reason is that a receipt in
+``slots`` gets its time from its caller's clock. Suppose that it is 10:00, but one caller's clock shows 11:00. Without a
+precaution, that caller's receipt would have the time 11:00, and dropping the receipt would move the horizon to 11:00.
 
-For the next hour, every call of the other callers would then look older than the horizon. So the actor would reject
+For the next hour, the other callers' calls would all have times before the horizon. The actor would therefore reject
 each retry for which it has no receipt, even if the call was never applied.
 
 To prevent that harm, the actor caps a receipt's time at the current time on its own clock. It also records by how much

@@ -1,11 +1,12 @@
 """The schema file: the schemas of an application's types, as text for version control. No I/O.
 
-The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema takes a
-single line. An earlier schema is dropped from the file if a later schema has only added to it.
+The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema is
+written on one line. An earlier schema is dropped from the file if a later schema differs from that schema only by
+additions.
 
 The file also has one line for each upgrade step (the conversion from one schema version to the next). It further
 records each type's *interface*, chiefly the parameters and results of its public methods. Each method has one line for
-its parameters, and one for its result. Release 0.4.0 ignores the lines of upgrade steps and interfaces.
+its parameters, and one for its result. The older orbit_net 0.4.0 ignores the lines of upgrade steps and interfaces.
 """
 
 from __future__ import annotations

@@ -48,8 +48,9 @@ Admission
 ---------
 
 A node loads no actor of a type until the type is *admitted*, which means that the node's schema is in the record
-``#schema/Type``. That record changes only by compare-and-swap. So if two nodes start together, the one that writes
-second is compared with the schema of the first.
+``#schema/Type``. That record changes only by compare-and-swap. So if two nodes try to change it concurrently, one
+node's write fails. That node reads the record again, and compares its own schema with the one that the other node
+wrote.
 """
 
 from __future__ import annotations

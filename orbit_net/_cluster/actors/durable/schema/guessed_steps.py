@@ -5,8 +5,8 @@ of one version to the next. For that purpose the store keeps a *schema history* 
 schemas and upgrade steps. :mod:`.upgrade_steps` compares the class with that history.
 
 A history written by the older orbit_net release 0.4.0 contains only schemas, and no upgrade steps. A node that reads
-such a history has to guess the upgrade steps, and guesses at most one. The guess is possible because each schema shows
-whether the class had an ``upgrade_state`` hook.
+such a history has to guess. Each schema does show whether the class had an ``upgrade_state`` hook. So the node guesses
+at most one step: the step that was probably added together with the hook.
 
 Suppose that the class had no hook in version 1, and first had one in version 2. The hook was then probably added to
 convert version 1 to version 2. If a later version of the class has no hook, it has probably lost that upgrade step.
@@ -14,27 +14,30 @@ convert version 1 to version 2. If a later version of the class has no hook, it 
 
 A guessed upgrade step may not exist, because a class can have a hook that converts nothing. So the node *probes* the
 hook: it calls the hook on a dummy state, and observes which fields the hook uses. The dummy state has placeholder
-objects instead of values. If the probe does not show the guessed upgrade step, the node normally discards the guess and
-logs a warning.
+objects instead of values.
 
-In three cases, the node keeps the guess even though the probe does not show the step, because an earlier hook may have
-had it. The node then rejects the records that would need the step. These are the cases:
+If the hook uses no field for that version, the probe does not show the step. The node then normally discards the guess
+and logs a warning.
+
+In three cases, the node keeps the guess although the probe does not show the step, because an earlier version of the
+hook may have performed that step. The current hook does not perform it, so the node rejects any stored record that
+needs the step. These are the cases:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
-- The hook may just have been rewritten without the step. Suppose that the guessed step converts version 1 to 2, and
-  that this deployment raises the class from version 2 to a new version 3. When probed with a state of version 1, the
-  hook does not touch the state at all. That result shows only that version 3 lacks the step, which version 2 may have
-  had.
+- This deployment introduces a new version of the class, and its hook does not touch the old state at all. Suppose that
+  the guessed step converts version 1 to 2, and that the class is now going from version 2 to 3. The probe tests only
+  the new hook, so the previous hook may still have had the step.
 
-A history may also contain a guess that is not labelled as one. orbit_net 0.5.0 makes the same guess when a history has
-no upgrade steps, but records it as if a probe had shown the step.
+A history written by orbit_net 0.5.0 may contain a guessed step that looks like an observed one. That release also
+guesses a step when the history has none, but records the guess as if a probe had shown the step.
 
-So a node newer than 0.5.0 checks whether a recorded step could be such a guess. Release 0.5.0 guesses only the step
-that leads to the class's first version with a hook. For example, if the class first had a hook in version 2, only the
-step from version 1 to 2 can be a guess. Even that step can be a guess only if the history also has version 3 or later.
+So a node newer than 0.5.0 checks whether a recorded step could be such a guess. Suppose that the class first had a hook
+in version 2. Release 0.5.0 then guesses only the step from version 1 to 2, and only when it runs version 3 or later. So
+that step can be a guess only if the history has version 3 or later.
 
-If a step could be a guess, and the node's own probe does not show it, the node may discard the step.
+If a recorded step could be a guess, and the node's own probe does not show it, :func:`is_unfounded` decides whether to
+discard the step. The decision depends on whether the hook touches the old state at all, and on how the schemas differ.
 """
 
 from __future__ import annotations

@@ -3,13 +3,14 @@
 A *schema* describes the stored form of a class. Before a new schema is added to a history, this module compares it with
 each recorded schema, and may reject it.
 
-A history is stored as an entry of a schema file (:mod:`.file`), or as the record ``#schema/Type``. The record looks
-like this::
+A history is stored either in a schema file (:mod:`.file`), or in the state store as the record
+``#schema/<actor type>``. The record looks like this::
 
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
 The record may also have the field ``steps``. For each earlier version, that field describes the conversion to the next
-version, its *upgrade step* (:class:`UpgradeStep`). Release 0.4.0 drops the field when it writes the record.
+version, its *upgrade step* (:class:`UpgradeStep`). The older orbit_net 0.4.0 does not know this field, and drops it
+when it writes the record.
 
 Each item of ``steps`` has a list ``converts``, which names the fields that the upgrade step converts. If it is not
 known which fields the step converts, the list is ``["state"]``, which stands for the whole state. Release 0.5.0 writes
@@ -18,13 +19,13 @@ known which fields the step converts, the list is ``["state"]``, which stands fo
 - It has seen ``upgrade_state`` perform the upgrade step.
 - It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
 
-The two cases look the same in the record, yet a wrong guess should be discarded and an observed step must be kept. So a
-node newer than 0.5.0 checks such a ``["state"]`` item, to see whether its step seems to be a wrong guess. For that
-check, the node calls ``upgrade_state`` with placeholder values, and also compares the recorded schemas.
+The two cases look the same in the record. A step that 0.5.0 has observed must be kept, but a guessed step that does not
+exist should be discarded. So a node newer than 0.5.0 checks each step that is recorded as ``["state"]``. To judge
+whether the step exists, the node calls ``upgrade_state`` with placeholder values, and compares the recorded schemas.
 
-If the node keeps the step, it adds the mark ``"certain":true`` to the item. The mark thus means that the step was seen,
-or that it was guessed and has passed the check. A marked step is never discarded as a wrong guess, so this check runs
-only once.
+If the check does not find a wrong guess, the node keeps the step and adds the mark ``"certain":true`` to its item. A
+marked step may be one that 0.5.0 has observed or one that it has guessed. Either way, the step is never again checked
+for being a wrong guess.
 
 Release 0.5.0 drops the mark when it writes the record.
 

@@ -3,10 +3,11 @@
 The problem
 -----------
 
-A class's ``upgrade_state`` hook converts old versions of its state, and a node must notice if part of that code is
-deleted. So the node must know what the hook does for each version. In general, the hook's source cannot be analysed.
-Calling the hook with made-up data is not safe either: the hook may look the values up, pass them to other code, or exit
-on a value that it does not know.
+A class's ``upgrade_state`` hook converts old versions of its state. A node must notice if the code for an old version
+is deleted, because stored states may still need it. So the node must know what the hook does for each version.
+
+In general, the hook's source cannot be analysed. Calling the hook with made-up data is not safe either: the hook may
+look the values up in a database, pass them to other code, or exit on a value that it does not know.
 
 The idea
 --------
@@ -32,9 +33,10 @@ The upgrade step                              ``paths``                        `
 ``raise ValueError``                          ``state``, which means unknown   no
 ============================================= ================================ ============================
 
-When the hook uses a placeholder as a real value, the placeholder raises an exception, which ends the probe. That
-exception must not reach unrelated code. Suppose that the hook logs a placeholder, and another thread formats the log
-record after the probe has ended. An exception from the placeholder would then disrupt the logging thread.
+When the hook uses a placeholder as a real value, the placeholder raises an exception, which ends the probe. But a
+placeholder can outlive the probe, and must not raise that exception in unrelated code. Suppose that the hook logs a
+placeholder, and another thread formats the log record after the probe has ended. An exception from the placeholder
+would then disrupt the logging thread.
 
 So a placeholder raises the exception only during its own probe, and only in that probe's thread. Anywhere else it is
 *inert*: it acts as an empty mapping, and prints as the path of its field.

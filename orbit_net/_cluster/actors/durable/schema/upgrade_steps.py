@@ -14,8 +14,8 @@ which fields the hook converts. It records those fields in the type's *schema hi
 Two changes do not count as conversions, because the class would make them without the hook. One is giving a new field
 its default value. The other is removing a stored field that the class no longer has.
 
-Every later version of the class must still convert the recorded fields. If a class no longer converts one, it has a
-*gap*, and the node does not read a record that needs the missing conversion.
+Every later version of the class must still convert the recorded fields. If a class no longer converts one of them, the
+missing conversion is called a *gap*. The node does not read a record that needs that conversion.
 
 A node does not require an upgrade step for every version, because a class's version number can go up without any
 conversion. For example, version 2 may only add a field with a default, so a state of version 1 needs no step. Unless
@@ -31,13 +31,13 @@ For example, version 2 stores euros instead of cents, and version 3 replaces eac
     if version == 2:
         data = {name: value for name, value in data.items() if value is not None}
 
-- A node starts with version 2 of the class. It probes upgrade step 1 (from version 1 to 2) by calling the hook with
-  placeholders instead of values. When the hook divides ``data["balance"]`` by 100, the placeholder raises an exception
-  that names this field. The schema history therefore records that step 1 converts the field, under the path
-  ``state.balance``.
+- A node starts with version 2 of the class. To learn which fields upgrade step 1 (from version 1 to 2) converts, it
+  calls the hook with placeholders instead of values. A placeholder reports its use by raising an exception that names
+  its field, as happens when the hook divides ``data["balance"]`` by 100. So the schema history records that step 1
+  converts ``balance``, which the history writes as ``state.balance``.
 - A node starts with version 3, and probes upgrade step 2, which drops the values that are None. The probe passes
-  placeholder objects instead of values, so nothing is dropped. Upgrade step 2 is therefore recorded as converting
-  nothing. It still runs on every record of version 1 or 2.
+  placeholders, which are not None, so nothing is dropped. Upgrade step 2 is therefore recorded as converting nothing.
+  It still runs on every record of version 1 or 2.
 - A later release of the class drops upgrade step 1. The history lists a conversion of ``state.balance``, but the hook
   no longer uses that field. Such a missing conversion is called a *gap*.
 

@@ -3,8 +3,8 @@
 When an actor is activated, a commit of an earlier activation or of a transaction may still be on its way to the store.
 Such a late commit would make the cached record stale.
 
-Once this activation has written the record, the store rejects late commits. Until then, a call runs only after a fresh
-read of the record, so that the call cannot miss an earlier change.
+Until this activation first writes the record, a call runs only after a fresh read, so that it cannot miss an earlier
+change. That first write changes the record's version, so the store rejects late commits from then on.
 
 A read is fresh for a call if it started after the call arrived. Suppose that calls 1 and 2 are queued when a read
 starts, and call 3 arrives during the read. Calls 1 and 2 share that read, which includes every commit that had finished

@@ -7,8 +7,8 @@ with the result. The root finally commits all writes in one atomic operation of 
 The root's commit fails if any record no longer has the version that was read. This version check is enough to make
 transactions serializable.
 
-Participants also lock themselves for the transaction (:mod:`.locks`), but only to prevent the conflicts that would make
-the version check fail. So a lock may safely expire at any time.
+Participants also lock themselves for the transaction (:mod:`.locks`), but only to make the version check fail less
+often. Correctness does not depend on the locks, so a lock may safely expire at any time.
 """
 
 from __future__ import annotations
