@@ -10,9 +10,9 @@ that approved. A generator function has the same effect. There are two lines of 
 - A wrapper or a lambda hides whether the function behind it is async. So :func:`completed` and :func:`approves` also
   check the value that a call returns, wherever stored data or an access decision depends on the call.
 
-The opposite error is a plain function where an async one is needed. It cannot be rejected early, because a plain
-function may return an awaitable. It fails at the ``await`` without doing harm, and :func:`check_awaitable` then names
-the function.
+The opposite mistake is to pass a plain function where an async one is needed. The library cannot reject it early,
+because a plain function may return an awaitable. If the result is not awaitable, the ``await`` fails harmlessly, and
+:func:`check_awaitable` raises an error that names the function.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Strict JSON: no NaN or infinities (RFC 8259 §6), and a fixed nesting limit.
 
-The nesting limit is fixed because Python's own depends on the Python version and on the depth of the call stack. With
-Python's limit, nodes that apply the same command could disagree on whether its JSON is valid.
+The nesting limit is fixed, because Python's recursion limit depends on the Python version and on the depth of the call
+stack. With Python's limit, Raft nodes that apply the same command could disagree on whether its JSON is valid.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Validation of arguments and settings. Each error names the given value and what is allowed.
 
-Durations are numbers of seconds or :class:`~datetime.timedelta`, and settings store them as floats. NaN, bools, strings
-and disallowed infinities raise :class:`ConfigurationError`. A call's timeout has a wider range than other durations: it
-may also be zero or negative (already expired) or infinite (no deadline).
+Durations are numbers of seconds or :class:`~datetime.timedelta`, and settings store them as floats. NaN, bools and
+strings raise :class:`ConfigurationError`. So does infinity, unless the setting allows it. A call's timeout has a wider
+range than other durations: it may also be zero or negative (already expired) or infinite (no deadline).
 """
 
 from __future__ import annotations

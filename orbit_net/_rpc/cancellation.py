@@ -27,12 +27,12 @@ A handler runs in two nested scopes::
         with inner:      # becomes a shield once the handler has got its CancelledError
             await handler(call)
 
-When ``outer`` is cancelled, the handler gets a CancelledError at its first await outside its own shields. As soon as
-that exception is scheduled, ``inner`` becomes a shield, so later awaits are not cancelled. If the cleanup takes too
-long, ``inner`` is cancelled too, and then every await fails.
+When ``outer`` is cancelled, the handler gets a CancelledError at the first await that it has not shielded itself. As
+soon as that exception is scheduled, ``inner`` becomes a shield, so later awaits are not cancelled. If the cleanup takes
+too long, ``inner`` is cancelled too, and then every await fails.
 
-To change the shield at the right moments, :class:`Cancellation` puts itself between the task and the handler's
-coroutine. It thus runs before and after each *step*, which is the handler's code from one await to the next.
+``inner`` must become a shield before the handler's cleanup awaits. So :class:`Cancellation` wraps the handler's
+coroutine, and runs before and after each *step*, which is the handler's code from one await to the next.
 
 States
 ------
@@ -59,8 +59,9 @@ Suppose that the handler awaits inside ``anyio.move_on_after(1)``. That timeout 
 afterwards, before the handler has woken up. The timeout's scope should still catch its own CancelledError. But an anyio
 scope does not catch that exception if an enclosing scope, here ``outer``, is cancelled too.
 
-So if one of the handler's own scopes is cancelled just before the call is, ``inner`` briefly becomes a shield, which
-hides ``outer``. The shield is on from the moment the handler wakes up until the handler's next await.
+So if the call is cancelled just after one of the handler's own scopes, ``inner`` briefly shields that scope from
+``outer``. The scope then still catches its own CancelledError. The shield is on from the moment the handler wakes up
+until the handler's next await.
 
 The transitions between the states are:
 
@@ -92,7 +93,8 @@ The client cancels while this handler waits for ``commit``::
    finishes.
 2. The handler has now left its shield, and none of its own scopes is cancelled. Nothing holds the cancellation back any
    more, so :class:`Cancellation` calls ``Task.cancel()``, and ``await notify()`` raises CancelledError. To protect the
-   cleanup, :class:`Cancellation` also turns the ``inner`` scope into a shield. The state is *delivered*.
+   cleanup, :class:`Cancellation` also makes a shield of ``inner``, one of the two scopes that it has put around the
+   handler. The state is *delivered*.
 3. ``await release()`` runs to its end, because ``inner`` shields it from ``outer``.
 
 One dependence on anyio's internals

@@ -1,9 +1,9 @@
 """Propagates a server call's deadline to the calls that its handler makes.
 
 This module also has :func:`in_steps`, which is unrelated to deadlines. It wraps a coroutine, and runs one callback each
-time the coroutine resumes and another each time it suspends. A call wraps the coroutine that sends its frames in this
-way. The first callback starts to buffer the frames, and the second sends them. So all frames that the coroutine
-produces before it suspends go out in one write.
+time the coroutine resumes and another each time it suspends. An RPC uses :func:`in_steps` to wrap the coroutine that
+sends its frames. The first callback starts to buffer the frames, and the second sends them. So all frames that the
+coroutine produces before it suspends go out in one write.
 """
 
 from __future__ import annotations

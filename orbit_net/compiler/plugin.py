@@ -6,9 +6,9 @@ passes two options to the plugin, ``messages`` and ``out``. With both options, t
 
 - ``out`` repeats the output folder, because protoc does not pass that folder to a plugin. Without ``out``, the plugin
   cannot see which files exist there, so it omits each ``__init__.py`` whose only purpose is to mark a package.
-- ``messages`` makes the plugin generate the message classes too. Without ``messages``, run betterproto2's plugin with
-  the same DIR to generate them. In that case, ``protoc-gen-orbit_net`` accepts only proto3 files. It writes only the
-  stub and descriptor modules of each package that has services.
+- ``messages`` makes the plugin generate the message classes too. Without ``messages``, ``protoc-gen-orbit_net`` accepts
+  only proto3 files, and writes only the stub and descriptor modules of each package that has services. You then
+  generate the message classes with betterproto2's plugin, into the same DIR.
 """
 
 from __future__ import annotations

@@ -13,14 +13,14 @@ native channel uses, including one for a retry.
 The idea
 --------
 
-A channel without overrides leaves connecting to the native (orbit_net) channel. With an override, the program's
-``__connect__`` runs in two places, so that no request is ever sent on a connection that the override has not accepted:
+If the program overrides nothing, the native (orbit_net) channel opens the connections itself. Otherwise the program's
+``__connect__`` runs in two places, so that requests use only connections that it has accepted:
 
 - An interceptor runs ``__connect__`` before each call. As in grpclib, ``__connect__`` runs in the caller's context, and
   any exception goes to the caller. If ``__connect__`` opens a new connection, the adapter holds that connection in
   reserve. The native channel takes the reserved connection when it next needs one.
-- The native channel's connector can run ``__connect__`` too. The connector is that channel's only source of
-  connections, and normally just takes the reserved connection. It runs ``__connect__`` itself in two cases:
+- The native channel gets all its connections from a *connector*, which is the second place where ``__connect__`` runs.
+  Normally the connector just takes the reserved connection. It runs ``__connect__`` itself in two cases:
 
   - No connection is in reserve.
   - A connection is in reserve, but ``__connect__`` has not accepted it for every call that is being opened. For
@@ -33,7 +33,7 @@ An example
 1. A call starts. The interceptor runs ``__connect__``, which makes connection 1 and checks its certificate.
 2. The connector takes connection 1, and the call is sent on it.
 3. The server sends GOAWAY without having processed the call, so the native channel retries the call. A retry does not
-   pass the interceptor again.
+   go through the interceptor again.
 4. No connection is in reserve, so the connector runs ``__connect__``, which makes and checks connection 2.
 """
 # ruff: noqa: SLF001 - the hooks are private names of grpclib's channel

@@ -4,7 +4,8 @@ The headers are those of an OpenTelemetry propagator: by default ``traceparent``
 Running a propagator adds about a third to a call's CPU time, so it is bypassed in two common cases:
 
 - Forwarding the ``traceparent`` of a trace that is not sampled.
-- Writing the ``traceparent`` of a span that has no ``tracestate``, if the context holds nothing else, such as baggage.
+- Writing the ``traceparent`` of a span without ``tracestate``, if the context holds only that span (no baggage, for
+  example).
 """
 
 from __future__ import annotations

@@ -3,8 +3,9 @@
 :func:`install` replaces three methods of the stub base class of betterproto2 and betterproto 2.0.0b7. Each original
 method has a fault:
 
-- The method for bidirectional streaming sends from ``asyncio.ensure_future``. That hangs on trio, and on asyncio it
-  loses the exceptions of the request iterator. The replacement sends from the channel's task group.
+- The method for bidirectional streaming sends its requests in a task that it starts with ``asyncio.ensure_future``.
+  That hangs on trio, and on asyncio it loses the exceptions of the request iterator. The replacement starts that task
+  in the channel's task group.
 - The method for client streaming exhausts the request iterator before it reads the response, and so misses an early
   error from the server.
 - The method for server streaming keeps the call inside an async generator. Nothing closes that generator when the

@@ -13,8 +13,9 @@ An unstarted task that this search finds always belongs to the current call, so 
 - The stub does not yield between creating the task and starting to iterate, so no other call can run in between.
 - An earlier call leaves no such task behind, because the stub cancels its task when the iteration fails.
 
-The task is recognised by the name ``_send_messages``. If a fork has renamed that method, its calls are not detected.
-The program still gets a warning, because opening a channel on trio logs one for each imported fork.
+The task is recognised by the name ``_send_messages``. If a fork has renamed that method, this module cannot detect the
+fork's bidirectional calls. The program is still warned: opening a channel on trio logs a warning for each imported
+fork.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ belongs to the error.
 This module presents the metadata as a mapping in which lookup and iteration differ:
 
 - A lookup by name, such as ``metadata["retry-hint"]``, searches the response's headers as well as its trailers. A
-  program that knows the name wants that value.
+  program that looks up a name wants its value, wherever in the response it arrived.
 - Iteration lists only the trailers, and skips all headers. So a program that forwards or logs all metadata does not
   pass on the gateway's ``set-cookie``.
 """

@@ -29,9 +29,8 @@ may never end.
 
 :meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting.
 
-The table below has the rules, and the first row that matches applies. The first six rows are for a program that has
-ended its request, as ``end=True`` does. Where those rows mention reading, they count only the replies that the program
-has read after ending its request.
+The first matching row of the table below applies. The first six rows are for a program that has finished sending, for
+example with ``end=True``. In those rows, a reply counts as read only if the program read it after it finished sending.
 
 ======================================== ================== ======================================================
 When the block is left                   Rule               The exit
@@ -49,13 +48,13 @@ otherwise                                None               cancels the call
 If the call has a deadline, the exit waits until that deadline instead of 30 s.
 
 The table's waits of 2 s and 0.1 s start when a further reply arrives during the exit. Such a reply shows that the
-program has left in the middle of the response, and not after its last message.
+program left the call before the server had finished its response.
 
 For example, a program leaves its ``async for`` with ``break``, and the server sends a further reply 50 ms later. The
 exit discards that reply, waits 0.1 s more in case the status follows, and then cancels the call.
 
-Programs rely on these rules and their timers, so they must not change. ``docs/internals/architecture.md`` has all the
-ways in which a call ends, also on the server.
+Programs rely on these rules and their timers, so they must not change. ``docs/internals/architecture.md`` lists all the
+ways in which a call can end, on both the client and the server.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ After GOAWAY a new connection may open immediately, while the old one finishes i
 
 If the endpoint has several addresses, connection attempts to them are raced (:mod:`orbit_net._rpc.client.dialer`).
 
-If calls have to queue although the subchannel is READY, it can open further connections to the same address (gRFC
-A105). It opens them one at a time, up to a configured maximum. By default that maximum is one, so no further connection
-opens. A failure of a further connection does not change the subchannel's state.
+If calls have to queue although the subchannel is READY, the subchannel may open further connections to the same address
+(gRFC A105). It opens them one at a time, up to a configured maximum. This is off by default: the maximum is one
+connection. A failure of a further connection does not change the subchannel's state.
 
 Each call takes the oldest connection that has a free stream. So when the load falls, the newer connections become idle,
 and the idle timeout closes them.

@@ -2,8 +2,8 @@
 
 The compiled encoders are strict, and betterproto2 is not: it skips ``None`` in any field, writes several members of a
 oneof, and checks few types and ranges. Programs may rely on that leniency. So when a compiled encoder rejects a
-message, the message's own class serializes it instead. Classes that orbit_net has generated get no such fallback, and
-valid messages never need it.
+betterproto message, betterproto's own code serializes it instead. Classes that orbit_net has generated get no such
+fallback, and valid messages never need it.
 
 JSON has two fallbacks:
 

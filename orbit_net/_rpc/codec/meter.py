@@ -1,7 +1,7 @@
 """Lets a caller count the work of one decoding, and interrupt it. Decoders report to the meter, if one is set.
 
 Work is counted in *units*. One unit is the work of decoding about one field. The same count estimates both time and
-memory: a unit stands for a quarter of a microsecond, and for 64 bytes. So the count has two uses:
+memory: a unit stands for 0.25 microseconds of time and 64 bytes of memory. So the count has two uses:
 
 - It estimates how much memory the decoded message takes.
 - It lets a caller limit how long a decoder holds the event loop. Since counting needs no clock, that limit also works

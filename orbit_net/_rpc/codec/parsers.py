@@ -2,7 +2,7 @@
 
 Other libraries' parsers do not count their work, so this module reports on their behalf:
 
-- For the pure-Python parser of a known protobuf library, it reports an estimate, based on the message's size. If the
+- For the pure-Python parser of a known protobuf library, this module estimates the work from the message's size. If the
   estimate is high, the meter may have the parser run in another thread.
 - Any other parser must stay in the event loop's thread. It may run the program's own code, as with a betterproto class
   that overrides ``parse`` or ``__post_init__``. Or it may be written in C and hold the GIL, so that another thread

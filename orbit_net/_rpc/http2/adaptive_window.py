@@ -12,20 +12,21 @@ delays every small call. And if a reader stops, we have to buffer a whole window
 The idea
 --------
 
-Measure the link, and grant only as much window as fills it. While bulk data arrives, we keep one PING in flight. A
-*probe* is the time from that PING to its acknowledgement, together with the bytes that arrive meanwhile. :mod:`.bdp`
-estimates the BDP from the probes.
+Measure the link, and grant just enough window to keep the link busy. While bulk data arrives, we keep one PING in
+flight. A *probe* is one measurement: that PING's round-trip time, and the number of bytes that arrive in that time.
+:mod:`.bdp` estimates the BDP from the probes.
 
 These PINGs do not violate a server's limit on how often a client may ping (gRFC A8). A server counts the PINGs that
 come too early, but resets that count whenever it sends DATA. After each acknowledgement we wait for more DATA before we
 send the next PING, so the count never builds up.
 
-The estimated BDP is divided among the streams that have received data during a probe. It is applied in three ways:
+The estimated BDP is divided among the streams that have received data during a probe. The estimate then controls the
+peer's credit in three ways:
 
-- A stream's window grows if its reader runs out of data (``_on_starved``). With the default window, suppose that 64 KiB
-  or more have arrived on a stream during the current probe. If the reader has consumed that data and is waiting for
-  more, then the window is what slows the stream down. A slow reader still has unread data, so its window does not grow
-  in this way.
+- A stream's window grows if its reader runs out of data (``_on_starved``). Suppose that a stream has the default
+  window, and that at least 64 KiB have arrived on it during the current probe. If the reader has consumed that data and
+  is waiting for more, then the window is what slows the stream down. A slow reader still has unread data, so its window
+  does not grow in this way.
 - When a reader waits for a large message, the peer gets the flow-control credit for that message in parts (``_pace``).
   With all the credit, the peer would send the message in one burst. That burst would queue up at the slowest hop of the
   network, and delay other calls.
@@ -50,10 +51,10 @@ each connection has two limits:
 - Together, the streams' windows may grow by at most 64 MiB beyond the initial window (``_MAX_GRANTS``). One stream may
   take at most a quarter of what the other streams have left of those 64 MiB. If they have taken 24 MiB, then 40 MiB are
   left, and the stream may take 10 MiB.
-- A raised initial window is lowered again if too much data stays unread. Suppose that the program has configured
-  256 KiB, and this module has raised the initial window to 1 MiB. A stream whose reader stops can now hold 768 KiB more
-  than the program configured; that excess is the stream's *surplus*. When the total surplus of all streams exceeds
-  8 MiB (``_MAX_SURPLUS``), the initial window returns to 256 KiB.
+- This module may raise the initial window, and lowers it again if too much data stays unread. Suppose that the program
+  has configured 256 KiB, and this module has raised the initial window to 1 MiB. A stream whose reader stops can now
+  hold 768 KiB more than the program configured; that excess is the stream's *surplus*. When the total surplus of all
+  streams exceeds 8 MiB (``_MAX_SURPLUS``), the initial window returns to 256 KiB.
 
 :mod:`.bdp` provides its estimate in two sizes. The size ``tight`` is just enough to fill the link, and is used when
 several streams share the link. The size ``ample`` is twice as large. It is used for a stream that is alone, since that

@@ -8,9 +8,9 @@ For example, suppose that the estimate is 600 kB, and the shortest round trip so
 
 1. A PING takes 100 ms, and 600 kB arrive meanwhile. There was no queue, so the link might have spare capacity. To test
    for that capacity, the estimate becomes a little over twice the amount that arrived: 1.3 MB. The estimate doubles
-   again after each PING that meets no queue and measures a rate over 10% above the best so far.
-2. A later PING takes 200 ms, and 2.5 MB arrive meanwhile. Half of that time was spent in a queue, so the link is full
-   at this rate of 12.5 MB/s. The estimate becomes the rate times the shortest round trip, plus a little slack: 1.4 MB.
+   again after each PING that meets no queue, if data arrived over 10% faster than during any earlier PING.
+2. A later PING takes 200 ms, and 2.5 MB arrive meanwhile: 12.5 MB/s. The extra 100 ms were spent in a queue, so the
+   link is full at that rate. The estimate becomes the rate times the shortest round trip, plus a little slack: 1.4 MB.
 """
 
 from __future__ import annotations

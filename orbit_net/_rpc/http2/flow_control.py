@@ -23,22 +23,22 @@ There is one kind of loan for each deadlock:
 
 1. :meth:`FlowControl.lend` handles a message that is larger than its window: it lends enough for the rest of that
    message. The waiting task will take that message, so this loan cannot pile up unread data.
-2. :meth:`FlowControl.relieve` handles unread streams that fill the connection's window: it extends that window whenever
-   it is exhausted. The streams that are not being read can use this credit too, but each only up to its own window. So
-   the streams' windows bound the unread data, and the connection's window does not.
+2. :meth:`FlowControl.relieve` extends the connection's window whenever unread streams have used it up. Those streams
+   can use the new credit too. Unread data is still bounded, because none of them can receive more than its own window.
 
 An example
 ----------
 
-A stream has a window of 256 KiB (its ``size``), and the peer sends one message of 1,024 KiB. The window has four
-counters, which always satisfy ``available + owed + unread == size + lent``:
+A stream has a window of 256 KiB (its ``size``), and the peer sends one message of 1,024 KiB. Besides its size, the
+window has four counters:
 
 - ``available`` is the credit that the peer has left.
 - ``owed`` is credit that is due to the peer but not yet announced. It is 0 in each row below, and is not shown.
 - ``unread`` is the data that the application has not taken yet.
 - ``lent`` is the loan.
 
-The table shows the counters in KiB, without the few bytes of the message's prefix and of padding.
+The counters always satisfy ``available + owed + unread == size + lent``. The table shows them in KiB, without the few
+bytes of the message's prefix and of padding.
 
 ================================================== ========= ====== ==== =====================
 Event                                              available unread lent We send
@@ -50,7 +50,7 @@ the rest arrives                                   0         1,024  768
 the handler takes the message: ``take``            256       0      0    WINDOW_UPDATE of 256
 ================================================== ========= ====== ==== =====================
 
-:mod:`.receive_window` has this arithmetic for one window. In this module the windows have a fixed size.
+:mod:`.receive_window` computes these numbers for one window. :class:`FlowControl` uses windows of a fixed size.
 :mod:`.adaptive_window` overrides the last five methods of :class:`FlowControl` to adapt that size to the link's
 bandwidth and delay.
 """

@@ -11,8 +11,8 @@ The idea
 --------
 
 Infer the queue from latency, and then test the inference. The steps below ignore any call that is far faster than the
-mean, such as a cache hit, because it has bypassed the queue. The *baseline* is the latency of the fastest remaining
-call. Any latency above the baseline counts as time in the queue.
+mean, such as a cache hit, because it has bypassed the queue. The *baseline* is the lowest latency among the calls that
+are not ignored. Any latency above the baseline counts as time in the queue.
 
 1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. The server
    starts to limit concurrency only when it sees all four of these signs of a growing queue:
@@ -23,21 +23,21 @@ call. Any latency above the baseline counts as time in the queue.
    - Concurrency has grown meanwhile.
 
    An outage, a long poll or a long tail of latencies does not show all four signs.
-2. **Rule out a jump in the backend's own latency.** Behind a queue, latency grows in proportion to the number of
-   running calls. If a call's latency has grown much more than that number has, the backend itself has suddenly slowed.
-   That call's latency becomes the new baseline, and no limit starts.
+2. **Rule out a jump in the backend's own latency.** If the backend has a queue, latency grows in proportion to the
+   number of running calls. So if a call's latency has grown much faster than the number of running calls, the backend
+   itself has suddenly slowed. That call's latency becomes the new baseline, and no limit starts.
 3. **Limit.** The first limit aims to halve the latency. The server looks up the last time that calls took about half as
    long as now, and uses the concurrency of that time as the limit. From there the limit is adjusted like any
    :class:`RunningLimit`.
 4. **Verify that the limit helps.** If calls wait in a queue at the backend, latency is proportional to concurrency
-   (Little's law). Suppose that latency peaked at 0.8 s with 80 running calls. While calls remain slow, the limit keeps
-   falling. At 20 calls, a quarter of the peak, latency should be down to 0.2 s.
+   (Little's law). Suppose that latency peaked at 0.8 s with 80 running calls. The server keeps lowering the limit as
+   long as calls remain slow. At a limit of 20 calls, a quarter of the peak, latency should be down to 0.2 s.
 
    A backlog may still be draining, so the check requires only that latency has halved, here to 0.4 s. If latency is
    still higher than that, the backend itself has become slow. The limit then ends, and the current latency is the new
    baseline.
-5. **Try again.** Calls may keep timing out after step 4 has ended the limit. Once that has lasted for four timeouts
-   (4 s if the timeout is 1 s), the server tries a limit again. The server does so only for a method that a limit has
+5. **Try again.** Calls may keep timing out after step 4 has ended the limit. If that lasts for four times their timeout
+   (4 s for a timeout of 1 s), the server tries a limit again. The server does so only for a method that a limit has
    helped before.
 
 Trying again (step 5) lets the server recover after the backend has hung. Suppose that calls have a timeout of 1 s, and

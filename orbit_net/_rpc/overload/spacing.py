@@ -44,8 +44,8 @@ If the prediction is wrong, five safeguards limit the harm:
 - The predicted cost covers only a call's first stretch of computation after an await. Suppose that a method computes
   for 1 s in all, but yields to the event loop every 5 ms. Each call then books only 5 ms, and so delays the next call
   very little.
-- The prediction leaves out the most expensive of the recent calls, so one unusually slow call does not space the
-  others.
+- The prediction ignores the single most expensive recent call, so one unusually slow call does not make the others
+  wait.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
 - Spacing soon stops delaying a method whose calls stay in an await instead of computing. Examples are long polls, and
   calls to a backend that has stopped responding.

@@ -10,16 +10,16 @@ takes several passes, so long passes delay them all. If 100 handlers of 20 ms st
 The idea
 --------
 
-The queue keeps an *allowance*: the time that may still go to starting calls. Each call that starts spends some of the
-allowance, and each pass of the loop adds to it. A call that finds the allowance used up takes a :class:`Ticket` and
-waits. When there is allowance again, the queue releases a batch of tickets: a *round*.
+The queue keeps an *allowance*: how much more time the loop may spend on starting calls. Each call that starts spends
+some of the allowance, and each pass of the loop adds to it. A call that finds the allowance used up takes a
+:class:`Ticket` and waits. When there is allowance again, the queue releases a batch of tickets: a *round*.
 
 Only passes renew the allowance, never a timer. An idle loop runs its passes quickly, so a call does not wait for the
 allowance while the loop has nothing to do. And calls still start if the clock is frozen, as in some tests.
 
-Only the time up to a call's first await is charged to the allowance. If a method computes after an await,
-:mod:`.spacing` inserts a pause between the starts of its calls. During that pause the method counts as *booked*: rounds
-skip its tickets, so none of its new calls starts.
+The allowance covers only the time up to a call's first await. So for a method that computes after an await,
+:mod:`.spacing` inserts a pause between the starts of its calls. During that pause the method counts as *booked*: the
+queue starts none of its waiting calls.
 
 An example
 ----------
@@ -43,9 +43,9 @@ time for queued work:
 - Queued work gets two thirds of the loop's time when other tasks are busy too.
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.
 
-Getting only two thirds of the time makes work take 1.5 times as long, and the two shares multiply. So queued work takes
-at most about 1.5 * 1.5 = 2.25 times as long as without this queue. ``docs/internals/overload.md`` has the reason for
-each number.
+Each of the two rules leaves the oldest work two thirds of the time, and so makes it take 1.5 times as long. With both
+rules, queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue.
+``docs/internals/overload.md`` has the reason for each number.
 """
 
 from __future__ import annotations

@@ -16,10 +16,9 @@ The idea
   of loop time for the first steps of all calls.
 - A later step counts as *computing* if it runs for more than 0.5 ms. The duration of the call's first computing step is
   reported to :mod:`.spacing`, which uses it as a sample of the method's cost.
-- A computing step may have had to wait for the busy loop before it could run. The call's ``lag`` is the sum of these
-  waits. Waits before shorter steps are left out, because a handler that only polls is not what keeps the loop busy. If
-  lag makes calls miss their deadlines, the server starts to limit how many calls run concurrently
-  (:class:`RunningLimit`).
+- The call's ``lag`` is the total time that its computing steps have waited for the busy loop. If lag makes calls miss
+  their deadlines, the server starts to limit how many calls run concurrently (:class:`RunningLimit`). Waits before
+  shorter steps, such as polls, are left out. Such steps barely load the loop, so running fewer of them would not help.
 
 The start queue normally delays only the first step (``docs/internals/overload.md`` lists the exceptions). Later steps
 run when the event loop schedules them. Delaying later steps would change which of a handler's own timeouts fire, and

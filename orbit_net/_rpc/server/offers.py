@@ -1,7 +1,7 @@
 """Queues the response messages that ``send_nowait`` and ``broadcast`` cannot send immediately.
 
-Such a message is called an *offer*. It has to wait if an earlier send on its call is still pending, or if the call has
-hooks.
+Such a message is called an *offer*. It has to wait if an earlier send on its call is still pending, or if an
+interceptor has hooks on the call.
 
 The hooks are the ``on_send`` functions of interceptors. They run later, after ``send_nowait`` or ``broadcast`` has
 returned. A hook may change the message, so each call's hooks get their own copy of it. A hook may also look up the

@@ -3,8 +3,8 @@
 Those methods are health checks, reflection and the handshake between nodes.
 
 These methods bypass the usual overload control, so this module also keeps a flood of calls to them from monopolising
-the event loop. Suppose that one connection opens 100 health checks while the loop is busy. Those calls wait in the fair
-queue, which shares the loop's time among connections, so the flood delays mostly its own calls.
+the event loop. While the loop is busy, this module puts such calls in the fair queue, which shares the loop's time
+among connections. A connection that opens 100 health checks then delays mostly its own calls.
 
 A call waits in that queue only if its connection has more than four open calls. A health prober has only one call open
 at a time, and so does not wait.

@@ -7,7 +7,7 @@ The reader task waits for only three things:
 
 - It waits for bytes to arrive.
 - On a busy event loop, it waits until other connections have had their share of the loop (:mod:`.fair_queue`).
-- If the peer floods us with control frames, it waits until the writer has sent our responses to them.
+- If the peer floods us with control frames, the reader waits until the writer has sent our responses to them.
 
 When either task ends, the connection closes and all open streams fail.
 """

@@ -16,8 +16,9 @@ The code that processes a piece checks with the queue first::
         await queue.wait(connection, size)
     process(piece)
 
-The first piece opens a *window* of 10 ms, and schedules a callback that records the end of the current pass. What
-happens to a later piece depends on when it comes:
+When a piece arrives at an idle queue, the queue opens a *window*: 10 ms of time in which input may run. A pass can end
+before or after the window does, so the queue also schedules a callback to detect the end of the pass. What happens to a
+later piece depends on when it comes:
 
 - Within the window, it runs. Its only cost is reading the stopwatch.
 - After the window and in a later pass, it opens a new window and runs.
@@ -26,23 +27,24 @@ happens to a later piece depends on when it comes:
 Two exceptions keep light input from waiting, even after the window:
 
 - Pieces of up to 512 bytes still run during the next 40 ms (``_GRACE``).
-- Pieces above 512 bytes, and any pieces after those 40 ms, still run until their sizes add up to about 4 KiB
-  (``_SPARE``). This exception has no time limit, and each new window renews the 4 KiB.
+- Any other piece may also run, however late it comes, up to a total of about 4 KiB per window (``_SPARE``).
 
-The queue itself costs little. A loop with short passes runs one extra callback per window, and an idle loop runs none.
-No piece waits for a timer, so input is processed even if the clock is frozen.
+The queue itself costs little. While the event loop's passes are short, the queue adds only the one callback that it
+schedules for each window. An idle event loop does no extra work. No piece waits for a timer, so input is processed even
+if a test has frozen the clock.
 
-Waiting pieces run in batches, called *rounds*. A pass has at most one round, and each round has a window of its own. A
-call needs several passes to finish, and would be slow if each of those passes had a long round. So after a long round,
-the next few passes have no round.
+Waiting pieces run in batches, called *rounds*. A pass of the event loop has at most one round, and each round opens a
+window of its own, normally 10 ms. An RPC needs several passes to finish, and would be slow if each of them spent a
+whole window on input. So after a round that uses up its window, the next few passes normally have no round.
 
 Rounds take the pieces in the order of weighted fair queueing. Each piece gets a number, its *tag*, and the lowest tag
 goes first. If a connection already has pieces waiting, a new piece's tag is normally the tag of the last of them plus
 the new piece's size in bytes. So a connection's backlog delays mostly that connection.
 
 The queue also keeps a *virtual time*: a count of bytes that advances as pieces run. If a connection has no pieces
-waiting, its new piece's tag is the virtual time plus the piece's size. So a small piece overtakes large ones. But new
-pieces cannot overtake an old one for ever, because their tags rise with the virtual time.
+waiting, its new piece's tag is the virtual time plus the piece's size. So a small piece gets a lower tag than a large
+one that arrives at the same time, and runs first. But new pieces cannot overtake an old one for ever, because their
+tags rise with the virtual time.
 
 Tags count bytes and not seconds, because the duration of a piece is not known before it has run, and the queue does not
 see when the piece ends.
@@ -50,26 +52,26 @@ see when the piece ends.
 An example
 ----------
 
-Suppose that the current pass has used up its 10 ms for input (its window), so further pieces must wait. The queue is
-empty so far. Connection A has three messages of 30,000 bytes, and then connection B has one of 5,000 bytes. Each piece
-counts 128 bytes more, for its fixed cost.
+Suppose that the queue is empty, and the current pass has just used up its 10 ms for input, so new pieces must wait.
+Connection A now receives three messages of 30,000 bytes, and then connection B receives one of 5,000 bytes. Each
+message is one piece, and counts as its size plus 128 bytes of fixed cost.
 
 1. A's pieces get the tags 30,128, 60,256 and 90,384. B's piece gets 5,128.
 2. The next round starts with B's piece, although that piece came last.
 3. If each of A's pieces takes 6 ms, two of them start within the round's window of 10 ms. The third stays in the queue,
    at the same position.
-4. The round has used up its window, so three passes without a round follow. A small call needs that many to read its
-   request, run its handler and write its response. Then A's third piece runs.
+4. The round has used up its window. The queue now starts no round for three passes, which gives a small call time to
+   read its request, run its handler and write its response. Then A's third piece runs.
 
 The length of a round
 ---------------------
 
-A round (one batch of waiting pieces) normally may run for 10 ms. If other tasks take much time in each pass of the
-loop, that time limit grows in proportion, up to 60 ms. That lets input keep its share of the loop.
+A round (one batch of waiting pieces) is normally limited to 10 ms. On a busy loop, the limit grows in proportion to the
+time that other tasks take per pass, up to 60 ms. That lets input keep its share of the loop.
 
-Under overload, this growth would feed itself if nothing stopped it. The other tasks are then mostly the handlers of the
-requests that earlier rounds have read. A longer round would read more requests, whose handlers would make the next pass
-and its round longer still, until heartbeats came too late.
+Under overload, most of the other tasks are handlers of requests that earlier rounds have read. If rounds grew
+unchecked, each longer round would start more handlers. Those would take more of the loop's time, so the next round
+would be longer still. In the end, heartbeats would come too late.
 
 So, as an exception, rounds keep their basic length when both of these signs of overload are present:
 
@@ -79,8 +81,9 @@ So, as an exception, rounds keep their basic length when both of these signs of 
 The pacer
 ---------
 
-The *pacer* is a separate queue, in which calls wait to start after their input was read. It starts them mostly by age,
-and sheds calls if their waits show overload. ``docs/internals/overload.md`` shows how the two queues work together.
+The *pacer* is a separate queue, in which calls wait to start after their input was read. It usually starts the oldest
+call first, and sheds calls if their waits show overload. ``docs/internals/overload.md`` shows how the two queues work
+together.
 
 Unlike the pacer, this module's queue never sheds anything. Its length is still bounded. Each entry is a task that waits
 to process input for a connection or a stream, and a task has at most one entry. The number of those tasks is limited,

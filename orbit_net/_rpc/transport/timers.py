@@ -6,7 +6,7 @@ Cancel scopes are not used for deadlines. A scope for each operation would cost 
 
 A single scope for the whole call would not work either, because a task must exit its scopes in the reverse order of
 entering them. The call's scope would stay open while the program's own code runs. That code could break the order, for
-example by starting a call inside a timeout of its own and ending it outside.
+example by starting a call inside its own timeout block, and ending the call after that block.
 """
 
 from __future__ import annotations

@@ -10,9 +10,9 @@ Frames are written inline in two cases:
   little to batch, and writing inline saves waking the writer task. Suppose that a handler reads one request, and then
   sends a burst of 10 messages. Only the first write follows a read and is inline, so the writer task still batches the
   rest of the burst.
-- The connection is busy, and the writer task has been woken but has not run yet. The frames are then written inline
-  once enough streams have frames queued. The threshold is half of the open streams, but at least 2 and at most 32. With
-  20 open streams, the peer can thus start on the frames of 10 streams before the rest of the batch is ready.
+- The writer task has been woken but has not run yet, and half of the open streams already have frames queued. That
+  threshold is never less than 2 streams or more than 32. With 20 open streams, the peer can thus start on the frames of
+  10 streams before the rest of the batch is ready.
 """
 
 from __future__ import annotations

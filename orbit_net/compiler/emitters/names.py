@@ -1,7 +1,8 @@
 """Allocates collision-free names and imports within a Python module that is generated from ``.proto`` files.
 
 A ``.proto`` file may name a message ``Status`` or an RPC ``float``, although the generated code needs those names too.
-In such a conflict, whichever comes first in this list keeps the name, and the other is imported under an alias:
+When two things need the same name, the one that is higher in the following list keeps it, and the other is imported
+under an alias:
 
 1. The classes and methods that the module itself defines. Method names are included because they shadow other names
    within their class. For example, a method named ``float`` would hide the type ``float`` in that class's annotations.

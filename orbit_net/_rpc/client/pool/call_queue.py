@@ -1,15 +1,15 @@
-"""The FIFO queue of the calls that wait for a stream on any connection to one endpoint of a pool.
+"""A pool's FIFO queue for one endpoint, where calls wait until any connection to that endpoint has a free stream.
 
 A *member* is one of the pool's connections to the endpoint. While any member is connected, calls wait only in the
 endpoint's queue, which this module implements. The oldest call gets the next free stream of any member, and the pool
 connects further members for the calls that still wait.
 
-Each member also has a queue of its own. While no member is connected, a call waits in two queues: it keeps its position
-in the endpoint's queue, and is also *parked* in the queue of one member. A parked call behaves as it would on an
-ordinary channel: it triggers a connection attempt, and if that fails, the call fails too unless it is wait-for-ready.
+Each member also has a queue of its own. While no member is connected, a call keeps its position in the endpoint's queue
+and is also *parked* in one member's own queue. A parked call behaves as it would on an ordinary channel: it triggers a
+connection attempt, and if that fails, the call fails too unless it is wait-for-ready.
 
-When a member connects, it notifies the endpoint's queue before it starts any parked call. The endpoint's queue then
-removes the parked calls from all members' queues, so that the calls still get their streams oldest first.
+Calls must get their streams oldest first. So a member that connects does not start its parked calls immediately. It
+first notifies the endpoint's queue, which removes the parked calls from all members' queues.
 """
 
 from __future__ import annotations

@@ -9,8 +9,9 @@ Attempts have no tasks of their own. When the hedging delay has passed, the chan
 attempt.
 
 When input arrives for an attempt, the connection's reader task does not act on it. Acting on it could mean resetting
-other streams, or sending on them. The reader only wakes another task: the application's task that is waiting on the
-call or, if there is none, the timer task. The woken task checks all attempts, and decides how the call continues.
+other streams or sending on them, while the reader is still in the middle of processing input. So the reader only wakes
+another task: the application's task that is waiting on the call or, if there is none, the timer task. The woken task
+checks all attempts, and decides how the call continues.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Generates the *row loop*: a decoder for a list of messages that makes no call per row or nested message.
+"""Generates the *row loop*: a decoder for a list of messages that needs no function call per row or nested message.
 
 The problem
 -----------

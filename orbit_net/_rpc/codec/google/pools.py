@@ -1,7 +1,7 @@
 """Builds google.protobuf's descriptors from the files that generated modules have registered.
 
-Each generated folder gets its own descriptor pool. In the default pool, its files could conflict with ``_pb2`` modules
-or with another version of the same protos.
+Each generated folder gets its own descriptor pool. If the folder's files were in the default pool, they could conflict
+with ``_pb2`` modules or with another version of the same protos.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Converts single protobuf values to and from ProtoJSON (https://protobuf.dev/programming-guides/json/).
 
-The ``read_`` functions raise :class:`Invalid` with the reason. The ``write_`` functions may raise any exception for a
-value that does not fit its field. :mod:`orbit_net._rpc.codec.explain` then walks the message again to find the cause.
+For an invalid value, the ``read_`` functions raise :class:`Invalid`, which gives the reason. The ``write_`` functions
+may raise any exception for a value that does not fit its field. So after a failed write,
+:mod:`orbit_net._rpc.codec.explain` walks the message again to find the cause.
 """
 
 from __future__ import annotations

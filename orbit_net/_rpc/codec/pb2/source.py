@@ -1,8 +1,8 @@
 """Generates the encoder and decoder of a pure-Python google.protobuf class, from the parts of our own generators.
 
-The encoder and the decoder leave a message's private attributes exactly as protobuf's own code does, because later
-mutations depend on those attributes. They pass extensions and groups to protobuf. For rarer cases that they do not
-handle, they raise ``Broken``, and protobuf's own code then converts the whole message.
+The encoder and the decoder set a message's private attributes to the same values as protobuf's own code would, because
+later mutations depend on those attributes. For an extension or a group, they have protobuf convert just that field. In
+rarer cases that they do not handle, they raise ``Broken``, and protobuf's own code then converts the whole message.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ The problem
 -----------
 
 Each call has its own size limits, but the process runs out of memory if all calls reach those limits together. For
-example, a gzip request of 4 kB can expand so much that 100 open calls hold 1.6 GB. A single client can open far more
-calls than that, since one address may have 256 connections.
+example, a gzip request of 4 kB can expand until its call holds 16 MB, so 100 such calls hold 1.6 GB. A single client
+can open far more calls than that, since one address may have 256 connections.
 
 The idea
 --------
@@ -20,22 +20,23 @@ The server is in one of three states:
 - *Crowded*: the requests hold more than the budget. With the default budget, the process must also be using at least
   half of its memory limit. In this state, large messages wait, and a call whose large message has stopped arriving is
   ended.
-- *Danger*: the process uses nine tenths of its memory limit, and a worst-case estimate of the requests' memory exceeds
-  the budget. The server then ends calls, starting with those of the connection that holds the most.
+- *Danger*: the process uses 90% of its memory limit, and the requests could, in the worst case, hold more than the
+  budget. The server then ends calls, starting on the connection whose requests hold the most memory.
 
-A configured budget below the default does not make the server enter *danger* sooner than the default would. The server
-enters *danger* only if the worst-case estimate exceeds both the configured budget and the default one.
+The server enters *danger* only if the requests could hold more than both the configured budget and the default one. So
+configuring a budget below the default does not bring *danger* sooner.
 
 An example
 ----------
 
-A process may use 4 GiB, so its default budget is 1 GiB. One client sends large requests continuously, and the handlers
-hold on to them.
+Suppose that a process has a memory limit of 4 GiB. Its default budget is a quarter of that, 1 GiB. One client sends
+large requests continuously, and the handlers hold on to them.
 
 1. The requests reach 1 GiB, but the process uses less than 2 GiB. Nothing happens.
-2. The process passes 2 GiB, and a survey finds more than 1 GiB of requests. The server is *crowded*: that client's
-   large messages wait, and are admitted one at a time (rule 3 below).
-3. Another client sends a large message. Its connection holds little, so the next survey admits it (rule 2).
+2. The process's memory use passes 2 GiB. The server measures its requests (a *survey*), and finds more than 1 GiB. The
+   server is *crowded*: that client's large messages wait, and are admitted one at a time (rule 3 under "Waiting").
+3. Another client sends a large message. Its connection holds little, so the next survey admits it (rule 2 under
+   "Waiting").
 4. The process reaches 3.2 GiB, which is 80% of its limit. Now none of the first client's large messages is admitted,
    not even one at a time, until handlers free memory.
 5. If the process still reaches 3.6 GiB, it is in *danger*. Calls of the first client end with RESOURCE_EXHAUSTED.
@@ -50,23 +51,24 @@ The server first considers the waiting messages that have fully arrived, and the
 each group, it starts with the connection whose requests hold the least memory. Any one of three rules admits a message:
 
 1. The message fits the budget, because memory was freed.
-2. The other requests of the message's connection hold at most 1/32 of the budget, and the *reserve* is not used up. The
-   reserve is an extra half of the budget, kept for this rule so that one greedy client does not delay the others.
-3. No other message is *in progress*, that is, admitted by any rule but not yet given to its handler. So this rule
-   admits one message at a time. A message that is still arriving one second after its admission no longer counts as in
-   progress, so a slow sender cannot block the others.
+2. The message's connection holds at most 1/32 of the budget in other requests, and the *reserve* is not used up. The
+   reserve is memory on top of the budget, half as large as the budget. It is kept for this rule, so that one greedy
+   client does not delay the others.
+3. No other message is *in progress*. A message is in progress from its admission, by any rule, until its handler gets
+   it. So this rule admits one message at a time. A message that is still arriving one second after its admission no
+   longer counts as in progress, so a slow sender cannot block the others.
 
 Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
 
-Rule 3 is normally not needed when handlers, rather than half-received messages, fill the budget. Handlers free their
-requests without further input, so there is no deadlock to prevent. So rule 3 is suspended while the handlers of other
-calls hold more than half of the budget.
+If handlers, rather than half-received messages, fill the budget, there is normally no deadlock: handlers free their
+requests without further input. Rule 3 is therefore suspended while the handlers of other calls hold more than half of
+the budget.
 
 Even then, rule 3 still admits a message in two cases:
 
-- The process uses less than 80% of its memory limit, and the program has not configured a budget of its own. The reason
-  is that the handler of an idle stream may hold its last request for ever. A message that waited for that memory would
-  never be admitted, although the process has memory to spare.
+- The process uses less than 80% of its memory limit, and the program has not configured a budget of its own. The
+  process then has memory to spare. Without this exception a message could still wait for ever, because the handler of
+  an idle stream may never free its last request.
 - The message needs no additional memory, because it is no larger than the previous message of its call. The handler
   drops the previous message when it gets the new one.
 
@@ -75,8 +77,8 @@ Danger
 
 Waiting alone is not enough, for three reasons:
 
-- Flow-control credit that was granted cannot be withdrawn. Every stream starts with 256 KiB of it, and one address may
-  open 25,600 streams.
+- Flow-control credit cannot be withdrawn once granted. Every stream starts with 256 KiB of it, and one address may open
+  25,600 streams. So one address can send over 6 GiB that the server cannot hold back.
 - Small messages never wait, but they expand when they are decoded.
 - A single message may be larger than all the memory that is left.
 

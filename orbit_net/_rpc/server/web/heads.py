@@ -4,8 +4,8 @@ A *head* is the request line and the headers. Parsing one with h11 and dispatchi
 small call. Caching whole heads does not help, because real ones differ: in a trace ID, a request ID, a signature or a
 cookie.
 
-Each head is therefore parsed from its own bytes, but by a parser that is simpler and faster than h11. Since nothing is
-taken from a different head, a request can never get a header of another request.
+So every head is parsed in full, but by a parser that is simpler and faster than h11. No parsed header is reused from an
+earlier request, so a request can never get another request's header.
 
 The fast parser accepts only the *plain* form, which nearly all clients write, and which has only one possible
 interpretation:

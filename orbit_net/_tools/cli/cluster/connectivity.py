@@ -1,8 +1,9 @@
 """Decides from status reports whether the nodes of a cluster can serve, and can reach each other.
 
 A rolling restart must not look like a fault. While a node is down its peers fail to connect to it, and after its return
-they still report failure until their backoff ends. So the duration of a connection failure between two nodes counts
-only the time during which both have been running.
+they still report failure until their backoff ends. So a connection failure between two nodes counts as a fault only
+once both have been running for 10 s (``STARTUP``). The reported duration of the failure leaves out the time during
+which either node was down.
 """
 
 from __future__ import annotations
