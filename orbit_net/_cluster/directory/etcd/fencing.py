@@ -1,7 +1,7 @@
 """Computes actor fencing tokens that keep growing when etcd is restored from a backup or rebuilt. No I/O.
 
-A token is the sum of two numbers: the revision of the actor's key, and an offset that is stored in the directory. Both
-numbers only grow, so as long as etcd keeps its data, the order of tokens depends on no clock.
+A token is the sum of two numbers: the revision of the actor's key, and an offset that is stored in the directory. In
+normal operation both numbers only grow, so each token is higher than the previous one, whatever the nodes' clocks show.
 
 Restoring etcd sets both the revision and the offset back, so tokens could repeat. To prevent that, tokens also follow
 the wall clock, which a restore does not set back.

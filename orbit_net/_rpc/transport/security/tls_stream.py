@@ -1,7 +1,10 @@
 """TLS over any byte stream, on :class:`ssl.SSLObject`, with readable handshake errors.
 
-anyio's TLS stream is not used because it drops the alert of a failed handshake, writes from the reading side, and hides
-the first bytes of a peer that does not use TLS.
+anyio has a TLS stream too, but it has three drawbacks here:
+
+- It drops the alert of a failed handshake.
+- Receiving from it can write to the underlying stream.
+- It hides the first bytes of a peer that does not use TLS.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Compares two schemas, to find what happens to values that were stored in one and are read in the other. No I/O.
 
-Three rules in :data:`RULES` cannot be checked on just two schemas, because they depend on the order of several
-deployments: "replaced", "restored" and "reused". :mod:`.history` checks those three.
+The rules "replaced", "restored" and "reused" in :data:`RULES` depend on the order of several deployments. Comparing two
+schemas cannot show that order, so :mod:`.history` checks those three rules.
 
 :mod:`.history` also discards some of the changes that this module reports. Suppose that one deployment removes a field,
 and a later deployment adds another. Comparing the first schema with the last, this module may report a rename.
