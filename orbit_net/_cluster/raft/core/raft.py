@@ -40,7 +40,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._cluster.raft.core.quorum import Verdict
-from orbit_net._cluster.raft.core.read_only import HeartbeatRounds, ReadQueue
+from orbit_net._cluster.raft.core.read_only import ReadQueue, Rounds
 from orbit_net._cluster.raft.core.rejected_messages import RejectedMessages
 from orbit_net._cluster.raft.core.tracker import Progress, ProgressTracker, Replicator
 from orbit_net.errors import NotLeader, ProposalDropped
@@ -222,7 +222,7 @@ class RaftCore:
         self._since_heartbeat = 0
         self._uncommitted = 0  # bytes
         self._reads = ReadQueue()
-        self._rounds = HeartbeatRounds(self.config.election_ticks)
+        self._rounds = Rounds(self.config.election_ticks)
         self._lease_lost = False
         self._replicator = Replicator(node_id, self.term, log, self.progress, self.config)
         self.tracker = ProgressTracker(
@@ -466,7 +466,7 @@ class RaftCore:
         self.newcomer = False
         self._timer.elapsed = 0
         self._uncommitted = 0
-        self._rounds = HeartbeatRounds(self.config.election_ticks)
+        self._rounds = Rounds(self.config.election_ticks)
         self._lease_lost = False
         log, self.progress = self.log, {}
         self._replicator = Replicator(self.id, self.term, log, self.progress, self.config)

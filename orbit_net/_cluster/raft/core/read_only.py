@@ -54,7 +54,7 @@ class ReadQueue:
         return answers
 
 
-class HeartbeatRounds:
+class Rounds:
     """The send times of the heartbeat rounds within the lease duration."""
 
     def __init__(self, lease_ticks: int) -> None:

@@ -8,7 +8,7 @@ from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core import quorum
 from orbit_net._cluster.raft.core import raft as core
 from orbit_net._cluster.raft.core.cluster_id import ClusterId
-from orbit_net._cluster.raft.core.read_only import HeartbeatRounds
+from orbit_net._cluster.raft.core.read_only import Rounds
 from orbit_net._cluster.raft.core.tracker import Progress, ProgressTracker, Replicator
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
@@ -241,7 +241,7 @@ BUGS = {
         LEASES,
     ),
     "a lease does not end without answers": Bug(
-        HeartbeatRounds, "lease_holds", "number == answered and now - sent <= self._lease_ticks - 2", "True", LEASES
+        Rounds, "lease_holds", "number == answered and now - sent <= self._lease_ticks - 2", "True", LEASES
     ),
     # --- what callers are told
     "the proposer of a replaced entry hears of success": Bug(
