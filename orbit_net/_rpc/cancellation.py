@@ -122,7 +122,7 @@ if TYPE_CHECKING:
 
     from anyio import CancelScope
 
-    from orbit_net._rpc.deadline import Steps
+    from orbit_net._base.aio.steps import Steps
 
 _RETRY_INTERVAL: Final = 0.1
 """Seconds between two calls of ``_repeat``. It bounds how long a task can spin, and costs little while waiting."""

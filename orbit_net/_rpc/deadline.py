@@ -1,21 +1,15 @@
-"""Propagates a server call's deadline to the calls that its handler makes.
-
-This module also has :func:`in_steps`, which is unrelated to deadlines. It wraps a coroutine, and runs one callback each
-time the coroutine resumes and another each time it suspends. An RPC uses :func:`in_steps` to wrap the coroutine that
-sends its frames. The first callback starts to buffer the frames, and the second sends them. So all frames that the
-coroutine produces before it suspends go out in one write.
-"""
+"""Propagates a server call's deadline to the calls that its handler makes."""
 
 from __future__ import annotations
 
-import operator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
-from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.aio.steps import in_steps as in_steps
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator, Iterator
+    from collections.abc import Iterator
 
 
 inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_deadline", default=None)
@@ -34,73 +28,3 @@ def detached() -> Iterator[None]:
         yield
     finally:
         inherited_deadline.reset(token)
-
-
-def in_steps(work: Coroutine[Any, Any, None], begin: Callable[[], object], end: Callable[[], object]) -> Steps:
-    """Await ``work``, calling ``begin()`` before and ``end()`` after each step (from one suspension to the next)."""
-    return Steps(work, begin, end, operator.call)
-
-
-class Steps:
-    """The awaitable of :func:`in_steps`. It is not a generator, which would hide ``work`` from task stack dumps.
-
-    ``run(step, argument)`` executes a step, for example in another context.
-    """
-
-    __slots__ = ("_begin", "_end", "_run", "work")
-
-    def __init__(
-        self,
-        work: Coroutine[Any, Any, None],
-        begin: Callable[[], object],
-        end: Callable[[], object],
-        run: Callable[[Any, Any], Any],
-    ) -> None:
-        self.work: Any = work
-        self._begin = begin
-        self._end = end
-        self._run = run
-
-    def __await__(self) -> Generator[Any, Any, Any]:
-        return self  # type: ignore[return-value]  # it has the methods of a generator that an await uses
-
-    def send(self, value: Any = None) -> Any:
-        """Resume the coroutine for one step."""
-        self._begin()
-        try:
-            return self._run(self.work.send, value)
-        finally:
-            del value  # trio sends exceptions too, which would form a reference cycle with this frame
-            self._end()
-
-    __next__ = send
-
-    def throw(self, *error: Any) -> Any:
-        """Raise an exception inside the coroutine, and run it for one step."""
-        self._begin()
-        try:
-            return self._run(self._throw, error)
-        finally:
-            del error
-            self._end()
-
-    def _throw(self, error: tuple[Any, ...]) -> Any:
-        try:
-            return self.work.throw(*error)
-        finally:
-            del error
-
-    def close(self) -> None:
-        """Close the coroutine, which runs its ``finally`` blocks."""
-        with suppress(GeneratorExit, StopIteration):
-            self.throw(GeneratorExit)
-            raise RuntimeError("coroutine ignored GeneratorExit")
-
-    # The coroutine's attributes, which debuggers follow. A __getattr__ would slow down reading any other attribute.
-    __name__ = property(attrgetter("work.__name__"))
-    cr_await = property(attrgetter("work.cr_await"))
-    cr_code = property(attrgetter("work.cr_code"))
-    cr_frame = property(attrgetter("work.cr_frame"))
-    cr_origin = property(attrgetter("work.cr_origin"))
-    cr_running = property(attrgetter("work.cr_running"))
-    cr_suspended = property(attrgetter("work.cr_suspended"))

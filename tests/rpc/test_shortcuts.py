@@ -10,8 +10,8 @@ import pytest
 from grpclib import GRPCError
 
 from orbit_net._base.aio.backend import resume_now
+from orbit_net._base.aio.steps import in_steps
 from orbit_net._rpc.client.response import outcome_of
-from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2.header_block import HeaderBlock
 from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderEncoder, HeaderTemplate, list_size
 from orbit_net._rpc.server.request import metadata_of, read_request

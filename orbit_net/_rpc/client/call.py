@@ -16,6 +16,7 @@ import anyio
 import anyio.lowlevel
 from multidict import MultiDict
 
+from orbit_net._base.aio.steps import in_steps
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.on_drop import OnDrop
 from orbit_net._base.public import set_module
@@ -27,7 +28,6 @@ from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of, with_htt
 from orbit_net._rpc.client.stream import headers_of
 from orbit_net._rpc.codec.codec import decode_failure
 from orbit_net._rpc.codec.meter import SMALL
-from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2 import compression as codings
 from orbit_net._rpc.http2.compression import Inflater, decompress_if_small
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError

@@ -11,11 +11,11 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.steps import in_steps
 from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fatal
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.cancellation import Cancellation
-from orbit_net._rpc.deadline import in_steps
 from orbit_net.errors import RpcError
 
 if TYPE_CHECKING:

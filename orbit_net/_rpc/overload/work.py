@@ -44,8 +44,8 @@ import sys
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._base.aio.steps import Steps
 from orbit_net._base.observe.topics import stopwatch
-from orbit_net._rpc.deadline import Steps
 from orbit_net._rpc.overload.limits import QUEUED, Outcome, RunningLimit, kind_of
 from orbit_net._rpc.overload.pacer import BUSY
 

@@ -13,9 +13,9 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.steps import in_steps
 from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.cancellation import Cancellation
-from orbit_net._rpc.deadline import in_steps
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -16,11 +16,12 @@ from grpclib.const import Handler
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.steps import Steps
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import BUDGET
 from orbit_net._rpc.cancellation import Cancellation
-from orbit_net._rpc.deadline import Steps, inherited_deadline
+from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.work import Work
 from orbit_net._rpc.transport.fair_queue import size_of
